@@ -62,11 +62,11 @@ impl Admin for AdminService {
     }
 
     async fn scrub(&self, _: Call, _: ScrubRequest) -> Result<ScrubReply, Status> {
-        Ok(self.server.scrub().await)
+        Ok(self.server.scrubber.scrub().await)
     }
 
     async fn find_files(&self, _: Call, request: FindFilesRequest) -> Result<FindFilesReply, Status> {
-        self.server.find_files(request).await
+        self.server.health.find_files(request).await
     }
 
     async fn list_sessions(
@@ -76,7 +76,7 @@ impl Admin for AdminService {
     ) -> Result<ListSessionsReply, Status> {
         self.confirm_leadership().await?;
         let sessions = self.server.group()?.list_sessions(SessionId(request.after)).await?;
-        Ok(self.server.complete_sessions(sessions).await)
+        Ok(self.server.sessions.complete_sessions(sessions).await)
     }
 
     async fn list_holdings(
@@ -102,22 +102,22 @@ impl Admin for AdminService {
     ) -> Result<EvictSessionReply, Status> {
         let session = convert::session("session", request.session)?;
         self.confirm_leadership().await?;
-        let exists = self.server.group()?.evict(session).await? || self.server.lingers(session).await?;
+        let exists =
+            self.server.group()?.evict(session).await? || self.server.sessions.lingers(session).await?;
         Ok(EvictSessionReply { exists })
     }
 
     async fn set_setting(&self, _: Call, request: SetSettingRequest) -> Result<SetSettingReply, Status> {
         let ClusterSetting { name, value } = convert::required("setting", request.setting)?;
-        let invalid = |line: String| Status::new(Code::Invalid, line);
-        let setting = Setting::named(&name).map_err(invalid)?;
-        value.map_or(Ok(()), |value| setting.check(value)).map_err(invalid)?;
+        let setting = Setting::named(&name).map_err(Status::invalid)?;
+        value.map_or(Ok(()), |value| setting.check(value)).map_err(Status::invalid)?;
         if setting == Setting::WorkersLabel
             && let Some(label) = value.and_then(Label::from_raw)
         {
             let (_, _, state) = self.server.leading().await?;
             if !state.chunk_servers().any(|(_, disk)| disk.is_in(Some(label))) {
                 let remedy = format!("run `mooseng node label HOST {label}` first");
-                return Err(invalid(format!("{name}: no disk has the label `{label}`; {remedy}")));
+                return Err(Status::invalid(format!("{name}: no disk has the label `{label}`; {remedy}")));
             }
         }
         self.commit(CommandKind::set(setting, value)).await?;
@@ -128,42 +128,41 @@ impl Admin for AdminService {
     }
 
     async fn define_class(&self, _: Call, request: DefineClassRequest) -> Result<DefineClassReply, Status> {
-        let invalid = |line: String| Status::new(Code::Invalid, line);
-        let definition = convert::required("definition", request.definition)?.parse().map_err(invalid)?;
+        let definition =
+            convert::required("definition", request.definition)?.parse().map_err(Status::invalid)?;
         self.confirm_leadership().await?;
         let (handle, _, state) = self.server.leading().await?;
-        let now = self.server.env.clock().now();
+        let now = self.server.now();
         let disks = self.server.with_registry(|registry| statuses(&state, registry, now));
-        check_definition(&state, &definition, &disks, request.force).map_err(invalid)?;
-        state.admit_class(&definition).map_err(invalid)?;
+        check_definition(&state, &definition, &disks, request.force).map_err(Status::invalid)?;
+        state.admit_class(&definition).map_err(Status::invalid)?;
         let (reply, _) =
             handle.propose(CommandKind::Classes(ClassCommand::Define(definition.clone()))).await?;
-        let id = handle.copy().await?.1.admit_class(&definition).map_err(invalid)?;
+        let id = handle.copy().await?.1.admit_class(&definition).map_err(Status::invalid)?;
         if reply != Reply::Done {
             return Err(Status::overloaded("the classes or the keys have just changed"));
         }
         // Every leader must know the key before a file gets the class.
-        self.server.spread_key_changes().await?;
+        self.server.keys.spread_key_changes().await?;
         Ok(DefineClassReply { class: FileClass::Named(id).to_raw() })
     }
 
     async fn list_classes(&self, _: Call, _: ListClassesRequest) -> Result<ListClassesReply, Status> {
-        self.confirm_leadership().await?;
-        Ok(ListClassesReply { classes: put_classes(&self.server.leading().await?.2.classes()) })
+        Ok(ListClassesReply { classes: put_classes(&self.server.confirmed_state().await?.1.classes()) })
     }
 
     async fn set_bucket(&self, _: Call, request: SetBucketRequest) -> Result<SetBucketReply, Status> {
-        let invalid = |line: String| Status::new(Code::Invalid, line);
-        let label = request.label.parse::<Label>().map_err(|error| invalid(format!("label: {error}")))?;
+        let label =
+            request.label.parse::<Label>().map_err(|error| Status::invalid(format!("label: {error}")))?;
         if request.servers.len() > BUCKET_SERVERS_MAX {
-            return Err(invalid(format!("servers: at most {BUCKET_SERVERS_MAX}")));
+            return Err(Status::invalid(format!("servers: at most {BUCKET_SERVERS_MAX}")));
         }
         let servers = request.servers.into_iter().map(ServerId).collect();
         let command = match request.bucket.map(ServerId) {
             Some(bucket) => ClassCommand::AddBucket { label, bucket, servers },
             None => ClassCommand::RemoveBucket { label, servers },
         };
-        Err(invalid(match self.server.group()?.propose(CommandKind::Classes(command)).await?.0 {
+        Err(Status::invalid(match self.server.group()?.propose(CommandKind::Classes(command)).await?.0 {
             Reply::Done => return Ok(SetBucketReply {}),
             Reply::Refused(Refusal::Conflict) => format!(
                 "label: {label} is another bucket; run `mooseng node remove-bucket {label}` on its hosts, or choose \
@@ -188,7 +187,7 @@ impl Admin for AdminService {
     }
 
     async fn list_quotas(&self, _: Call, request: ListQuotasRequest) -> Result<ListQuotasReply, Status> {
-        let root = Leader::confirmed(&self.server, GroupId::ROOT).await?;
+        let root = Leader::confirmed(&self.server.leaders, GroupId::ROOT).await?;
         let after = if request.after == 0 { None } else { Some(convert::inode("after", request.after)?) };
         let mut directories = root.ask(root.group, ListQuotas { after }).await?.value;
         directories.extend(self.server.ask_shares(&root.state, ListQuotas { after }).await?.concat());
@@ -206,17 +205,16 @@ impl Admin for AdminService {
     ) -> Result<SetOwnerQuotaReply, Status> {
         let owner = convert::required("owner", request.owner)?.into();
         let limits = convert::required("limits", request.limits)?.try_into()?;
-        self.server.set_owner_quota(owner, limits).await?;
+        self.server.quotas.set_owner_quota(owner, limits).await?;
         Ok(SetOwnerQuotaReply {})
     }
 
     async fn list_owners(&self, _: Call, request: ListOwnersRequest) -> Result<ListOwnersReply, Status> {
-        self.server.list_owners(request.first.unwrap_or_default().into()).await
+        self.server.quotas.list_owners(request.first.unwrap_or_default().into()).await
     }
 
     async fn list_settings(&self, _: Call, _: ListSettingsRequest) -> Result<ListSettingsReply, Status> {
-        self.confirm_leadership().await?;
-        let (_, _, state) = self.server.leading().await?;
+        let (_, state) = self.server.confirmed_state().await?;
         let entry = |setting: Setting| ClusterSetting {
             name: setting.name().to_owned(),
             value: state.setting(setting),
@@ -225,12 +223,10 @@ impl Admin for AdminService {
     }
 }
 
-question!(1 => ListQuotas { after: Option<InodeId> });
+question!(1 => ListQuotas { after: Option<InodeId> } -> Share<Vec<InodeId>>);
 
 /// A page of the directories with quotas.
 impl Question for ListQuotas {
-    type Answer = Share<Vec<InodeId>>;
-
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         let directories = leader.state.quota_directories(self.after.unwrap_or_default());
         Ok(leader.share(directories.take(RECORDS_MAX).collect()))

@@ -11,10 +11,9 @@
 //! Each round waits for all replies to the one before. If no hash has changed, all groups had the states of their
 //! entries between the last two rounds. The comparison protects the result; the pause only lets it succeed.
 
-use crate::MetaServer;
 use crate::backup::BackupError;
-use crate::backup::service::{pause, share};
-use crate::groups::{Leader, Proto, question};
+use crate::backup::service::{BackupService, pause, share};
+use crate::groups::{Leader, Leaders, Proto, question};
 use crate::snapshots::{Failure, Step, take_step};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use mooseng_core::env::{sleep, timeout};
@@ -25,7 +24,7 @@ use mooseng_meta_service::BarrierStep;
 use mooseng_meta_state::snapshots::SnapshotCommand;
 use mooseng_net::convert::put_group;
 use mooseng_net::proto::backup::{BarrierRequest, GroupShare, OpenImageRequest, PausedGroup};
-use mooseng_net::rpc::{Code, Status};
+use mooseng_net::rpc::Status;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,7 +67,7 @@ impl Purpose {
 }
 
 pub(crate) struct Barrier<'a> {
-    pub(crate) server: &'a Arc<MetaServer>,
+    pub(crate) leaders: &'a Arc<Leaders>,
     /// The root group comes first.
     pub(crate) groups: &'a [GroupId],
     pub(crate) purpose: Purpose,
@@ -145,7 +144,7 @@ impl Barrier<'_> {
         if has_all_slots { Ok(cut) } else { Err(Failure::Delayed("slots are moving between groups".into())) }
     }
 
-    async fn all<S: Step>(&self, step: &S) -> Result<Vec<S::Value>, Failure> {
+    async fn all<S: Step>(&self, step: &S) -> Result<Vec<S::Answer>, Failure> {
         self.round(step, true).await?.into_iter().collect()
     }
 
@@ -154,7 +153,7 @@ impl Barrier<'_> {
         &self,
         step: &S,
         stops_early: bool,
-    ) -> Result<Vec<Result<S::Value, Failure>>, Failure> {
+    ) -> Result<Vec<Result<S::Answer, Failure>>, Failure> {
         let mut calls = Vec::new();
         for (position, group) in self.groups.iter().copied().enumerate() {
             calls.push(async move {
@@ -169,20 +168,20 @@ impl Barrier<'_> {
         Ok(results.into_values().collect())
     }
 
-    async fn call<S: Step>(&self, group: GroupId, step: &S) -> Result<S::Value, Failure> {
+    async fn call<S: Step>(&self, group: GroupId, step: &S) -> Result<S::Answer, Failure> {
         if !self.purpose.is_backup() {
-            return take_step(self.server, group, step).await;
+            return take_step(self.leaders, group, step).await;
         }
         let attempts = async {
             for _ in 0..=RETRIES {
-                if let Ok(answer) = self.server.ask_here_first(group, step, ROUND_TIMEOUT).await {
-                    return Some(answer.0);
+                if let Ok(answer) = self.leaders.ask_here_first(group, step, ROUND_TIMEOUT).await {
+                    return Some(answer);
                 }
-                sleep(&self.server.env, RETRY_PAUSE).await;
+                sleep(&self.leaders.env, RETRY_PAUSE).await;
             }
             None
         };
-        let line = match timeout(&self.server.env, ROUND_TIMEOUT, attempts).await {
+        let line = match timeout(&self.leaders.env, ROUND_TIMEOUT, attempts).await {
             Ok(Some(Ok(value))) => return Ok(value),
             Ok(Some(Err(failure))) => failure.to_string(),
             _ => "no leader answered; see `mooseng status`".into(),
@@ -191,13 +190,11 @@ impl Barrier<'_> {
     }
 }
 
-question!(140 => Check { is_backup: bool });
+question!(140 => Check { is_backup: bool } -> ());
 
 /// Fails if the group should not pause now.
 impl Step for Check {
-    type Value = ();
-
-    async fn execute(self, leader: Leader<'_>) -> Result<Self::Value, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         leader.confirm().await?;
         if !self.is_backup {
             leader.handle.barrier(BarrierStep::Check).await?;
@@ -210,44 +207,41 @@ impl Step for Check {
     }
 }
 
-question!(141 => Drain { number: SnapshotNumber });
+question!(141 => Drain { number: SnapshotNumber } -> ());
 
 /// Waits until the group has no intent.
 impl Step for Drain {
-    type Value = ();
-
-    async fn execute(self, leader: Leader<'_>) -> Result<Self::Value, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         Ok(leader.handle.barrier(BarrierStep::Drain(self.number)).await?)
     }
 }
 
-question!(142 => Pause { purpose: Purpose });
+question!(142 => Pause { purpose: Purpose } -> Proto<PausedGroup>);
 
 /// Pauses the group's changes, for at most a second.
 impl Step for Pause {
-    type Value = Proto<PausedGroup>;
-
-    async fn execute(self, leader: Leader<'_>) -> Result<Self::Value, Status> {
-        let Leader { server, group, handle, view, .. } = leader;
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        let backups = BackupService { leaders: leader.leaders.clone() };
+        let Leader { leaders, group, handle, view, .. } = leader;
         let mut paused = PausedGroup::default();
         match self.purpose {
             Purpose::Snapshot(number) => {
-                if !server.log_despite_load(&handle, SnapshotCommand::Barrier(number).into()).await? {
-                    return Err(Status::new(Code::Unavailable, "a change across groups was in the way"));
+                if !leaders.log_despite_load(&handle, SnapshotCommand::Barrier(number).into()).await? {
+                    return Err(Status::unavailable("a change across groups was in the way"));
                 }
             }
             Purpose::Backup { backup, image: 0 } => {
-                let mark = server.mark(&pause(&handle, backup).await?);
+                let mark = backups.mark(&pause(&handle, backup).await?);
                 paused.share.clone_from(&mark.share);
                 paused.mark = Some(mark);
             }
             Purpose::Backup { backup, image } => {
                 let request = OpenImageRequest { hold: false, group: put_group(group), image };
-                let image = server.open_image(request, Some(BarrierRequest { backup, image })).await?;
+                let image = backups.open(request, Some(BarrierRequest { backup, image })).await?;
                 paused.share.clone_from(&image.share);
                 paused.image = Some(image);
                 let address = view.leader.and_then(|(_, address)| address);
-                paused.server = address.as_ref().unwrap_or(&server.config.address).to_string();
+                paused.server = address.as_ref().unwrap_or(&leaders.config.address).to_string();
             }
         }
         Ok(Proto(paused))
@@ -266,13 +260,11 @@ pub(crate) struct Confirmation {
 
 fields!(struct Confirmation { share, roots });
 
-question!(143 => Confirm { purpose: Purpose, roots: BTreeSet<InodeId> });
+question!(143 => Confirm { purpose: Purpose, roots: BTreeSet<InodeId> } -> Confirmation);
 
 /// Ends the pause, and describes the state just before that.
 impl Step for Confirm {
-    type Value = Confirmation;
-
-    async fn execute(self, leader: Leader<'_>) -> Result<Self::Value, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         let Self { purpose, mut roots } = self;
         let confirmed = leader.confirm().await;
         purpose.end_pause(&leader).await?;
@@ -291,13 +283,11 @@ impl Step for Confirm {
     }
 }
 
-question!(144 => Abort { purpose: Purpose });
+question!(144 => Abort { purpose: Purpose } -> ());
 
 /// Ends the pause after a failure.
 impl Step for Abort {
-    type Value = ();
-
-    async fn execute(self, leader: Leader<'_>) -> Result<Self::Value, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         self.purpose.end_pause(&leader).await
     }
 }

@@ -132,7 +132,7 @@ fn group_status(group: GroupId, view: &GroupView) -> GroupStatus {
 
 fn replica(raw: u64) -> Result<ReplicaId, Status> {
     if raw == 0 {
-        return Err(Status::new(Code::Invalid, "replica: must be at least 1"));
+        return Err(Status::invalid("replica: must be at least 1"));
     }
     Ok(ReplicaId(raw))
 }
@@ -186,7 +186,7 @@ impl Cluster for ClusterService {
         }
         let nonce = convert::nonce("nonce", &request.nonce)?;
         if request.address.is_empty() || request.address.len() > ADDRESS_BYTES_MAX {
-            return Err(Status::new(Code::Invalid, "address: empty or too long"));
+            return Err(Status::invalid("address: empty or too long"));
         }
         let handle = self.server.replicas.serving(GroupId(request.group))?;
         let level = handle.copy().await?.1.level();
@@ -200,7 +200,7 @@ impl Cluster for ClusterService {
         // Only a cluster of hosts has a master key.
         if !self.server.config.master_keys.is_empty() || is_wildcard(&address) {
             self.server.leading_group(GroupId(request.group), handle.clone()).await?;
-            self.server.connect_back(server, None, &address).await?;
+            self.server.hosts.connect_back(server, None, &address).await?;
         }
         let replica = allocate_replica(&handle, server, nonce).await?;
         let newcomer = Newcomer { replica, server, address, auto_promote: true };

@@ -4,7 +4,9 @@
 use super::keys::key_report;
 use super::maintenance::MaintenanceProgress;
 use crate::MetaServer;
-use crate::groups::{Leader, Leadership, Proto, Question, SCAN_TIMEOUT, Share, cover_all_slots, question};
+use crate::groups::{
+    Leader, Leaders, Leadership, Proto, Question, SCAN_TIMEOUT, Share, cover_all_slots, question,
+};
 use mooseng_core::id::{GroupId, InodeId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::SliceInfo;
@@ -20,7 +22,7 @@ use mooseng_meta_state::undo::Verdict;
 use mooseng_meta_state::{Field, Rebalance, RebalancePhase, State};
 use mooseng_net::convert;
 use mooseng_net::proto::admin::{
-    ChunkServerHealth, DrainProgress, FileFilter, FindFilesReply, FindFilesRequest, HealthReply,
+    ChunkServerHealth, DrainProgress, FileFilter, FindFilesReply, FindFilesRequest, FormatUsage, HealthReply,
     HealthRequest, HistoryReport, LeaderReport, MemberHealth, RebalanceReport, RebalanceState,
     SliceHealthCounts, TreePosition,
 };
@@ -28,7 +30,7 @@ use mooseng_net::proto::backup::HeldBackup;
 use mooseng_net::proto::cluster::ChunkServerLiveness;
 use mooseng_net::proto::drain::CheckStopRequest;
 use mooseng_net::proto::groups::GroupKeyUse;
-use mooseng_net::rpc::{Code, Status};
+use mooseng_net::rpc::Status;
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -41,15 +43,17 @@ const RECORD_BYTES: usize = 48;
 impl MetaServer {
     pub(super) async fn leader_health(&self, request: HealthRequest) -> Result<HealthReply, Status> {
         let (handle, group, state) = self.confirmed(GroupId::ROOT).await?;
-        let members = members(&group, Some(self.env.clock().now()));
+        let members = members(&group, Some(self.now()));
         let is_rotating = state.rotation_stage() != RotationStage::Idle;
-        let rotation = is_rotating.then(|| self.rotation_report(&group, &state)).transpose()?;
-        let mut own = self.report_data(state.clone()).await;
+        let rotation = is_rotating.then(|| self.hosts.rotation_report(&group, &state)).transpose()?;
+        let mut own = self.health.report_data(state.clone()).await;
         (own.server, own.term) = (self.identity.server.0, group.answer.term);
         (own.changing_voters, own.rotation) = (group.is_changing_voters, rotation);
         own.classes = mooseng_net::classes::put_classes(&state.classes());
+        let missed = self.history.missed_schedules(&state.catalog()) as u64;
+        own.history.iter_mut().for_each(|history| history.schedules_missed = missed);
         own.metaloggers = self.metaloggers(&state);
-        own.time = self.env.clock().wall().0;
+        own.time = self.wall().0;
         own.owner_quotas = state.owner_caps().count() as u64;
         own.owners_over_limit = state.owners_over_limit() as u64;
         let problems = handle.client_problems().await.unwrap_or_default();
@@ -78,15 +82,23 @@ impl MetaServer {
             members,
             locked_keys,
             faults,
-            limited_tenants: self.limited_tenants(),
-            time: self.env.clock().wall().0,
+            limited_tenants: self.notes.limited_tenants(),
+            time: self.wall().0,
             report: None,
         }
     }
+}
 
+/// Judges the data of the groups that this server leads.
+#[derive(Clone)]
+pub(crate) struct Health {
+    pub(crate) leaders: Arc<Leaders>,
+}
+
+impl Health {
     /// Reports the chunk servers and the data of one group, and counts one batch of its slices.
     pub(super) async fn report_data(&self, state: State) -> LeaderReport {
-        let (tables, now) = (self.tables(state.group()), self.env.clock().now());
+        let (tables, now) = (self.tables(state.group()), self.now());
         let registry = tables.with_registry(|registry| {
             registry.observe_maintenance(&state, now);
             registry.clone()
@@ -102,7 +114,7 @@ impl MetaServer {
             bytes: state.usage().stored,
             bytes_dead: state.usage().dead,
             remote_slices: state.remote_slices_count() as u64,
-            backup: Some(crate::backup::service::report(&state, &registry.trash, self.env.clock().wall())),
+            backup: Some(crate::backup::service::report(&state, &registry.trash, self.wall())),
             points: state.points().map(|(index, point)| HeldBackup { index, time: point.time.0 }).collect(),
             held_backups: state
                 .confirmed_backups()
@@ -135,7 +147,7 @@ impl MetaServer {
     }
 
     fn history_report(&self, state: &State) -> HistoryReport {
-        let now = self.env.clock().wall();
+        let now = self.wall();
         let trash = state.trash_total();
         let purge = state.early_purge();
         let catalog = state.catalog();
@@ -149,19 +161,30 @@ impl MetaServer {
             snapshots: catalog.count() as u64,
             snapshot_bytes: needed.map(|(_, _, total)| total.bytes).fold(0, u64::saturating_add),
             schedules: catalog.schedules().count() as u64,
-            schedules_missed: self.missed_schedules(&catalog) as u64,
+            schedules_missed: 0,
             sweep_lag_ms: self.sweep_lag(state.group()).as_millis() as u64,
         }
     }
 
     /// Continues the walk in the group that owns its next inode.
-    pub(super) async fn find_files(
-        self: &Arc<Self>,
-        request: FindFilesRequest,
-    ) -> Result<FindFilesReply, Status> {
+    pub(super) async fn find_files(&self, request: FindFilesRequest) -> Result<FindFilesReply, Status> {
         let (_, from) = parse_search(request.clone())?;
-        let root = Leader::confirmed(self, GroupId::ROOT).await?;
+        let root = Leader::confirmed(&self.leaders, GroupId::ROOT).await?;
         Ok(root.ask(root.state.owner_of(from.inode()), FindFiles { request: Proto(request) }).await?.0)
+    }
+
+    fn format_usage(&self, state: &State) -> Vec<FormatUsage> {
+        let stages = self.tables(state.group()).stages();
+        let formats = state.format_totals().map(|(format, total)| FormatUsage {
+            format: format.to_raw(),
+            slices: total.slices,
+            plain_bytes: total.plain,
+            stored_bytes: total.stored,
+            due_bytes: stages.report.due.get(&format).map_or(0, |due| total.plain.min(*due)),
+            inline_slices: total.inline,
+            held_slices: total.held,
+        });
+        formats.collect()
     }
 }
 
@@ -172,42 +195,41 @@ pub(crate) struct GroupHealth {
 
 mooseng_core::fields!(struct GroupHealth { report, keys });
 
-question!(30 => ReportHealth { request: Proto<HealthRequest> });
+question!(30 => ReportHealth { request: Proto<HealthRequest> } -> Share<GroupHealth>);
 
 /// The group's share of the report.
 impl Question for ReportHealth {
     const LEADERSHIP: Leadership = Leadership::Informed;
-    type Answer = Share<GroupHealth>;
 
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        let health = Health { leaders: leader.leaders.clone() };
         let keys = Proto(GroupKeyUse { versions: leader.state.key_use() });
-        let report = health::share_of(leader.server.report_data(leader.state.clone()).await, self.request.0);
+        let report = health::share_of(health.report_data(leader.state.clone()).await, self.request.0);
         Ok(leader.share(GroupHealth { report: Proto(report), keys }))
     }
 }
 
-question!(31 => CheckStop { request: Proto<CheckStopRequest> });
+question!(31 => CheckStop { request: Proto<CheckStopRequest> } -> Share<BTreeSet<u32>>);
 
 /// The classes of some slices that a stop of chunk servers would make unreadable.
 impl Question for CheckStop {
     const TIMEOUT: Duration = SCAN_TIMEOUT;
     const LEADERSHIP: Leadership = Leadership::Informed;
-    type Answer = Share<BTreeSet<u32>>;
 
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         let Self { request: Proto(request) } = self;
         let state = leader.state.clone();
         let view = health_view(&leader)?;
-        let tracker = leader.server.tables(leader.group).tolerance.clone();
+        let tracker = leader.leaders.tables(leader.group).tolerance.clone();
         let bytes = batch_bytes(&state);
         let begin = move || {
             let complete =
                 tracker.lock().unwrap_or_else(PoisonError::into_inner).advance(&state, &view, RECORDS_MAX);
             Box::new(StopCheck::new(state, view, &request, complete))
         };
-        let mut check = leader.server.env.compute(bytes, begin).await;
+        let mut check = leader.leaders.env.compute(bytes, begin).await;
         loop {
-            match leader.server.env.compute(bytes, move || (check.advance(RECORDS_MAX), check)).await {
+            match leader.leaders.env.compute(bytes, move || (check.advance(RECORDS_MAX), check)).await {
                 (Some(classes), _) => return Ok(leader.share(classes)),
                 (None, unfinished) => check = unfinished,
             }
@@ -215,26 +237,25 @@ impl Question for CheckStop {
     }
 }
 
-question!(32 => FindFiles { request: Proto<FindFilesRequest> });
+question!(32 => FindFiles { request: Proto<FindFilesRequest> } -> Proto<FindFilesReply>);
 
 /// Continues a walk through the inodes of this group.
 impl Question for FindFiles {
     const LEADERSHIP: Leadership = Leadership::Informed;
-    type Answer = Proto<FindFilesReply>;
 
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         let Self { request: Proto(request) } = self;
         let lists_erased = request.filter() == FileFilter::Unreadable;
         let (wanted, from) = parse_search(request)?;
         let view = health_view(&leader)?;
-        let keyring = leader.server.keyring();
+        let keyring = leader.leaders.keyring();
         let is_listed = move |info: &SliceInfo| {
             let is_erased = info.format.key.is_some_and(|version| keyring.keys.is_destroyed(version));
             (lists_erased && is_erased) || wanted(&view, info)
         };
         let state = leader.state;
         let find = move || health::find_files(&state, is_listed, &from, RECORDS_MAX);
-        let found = leader.server.env.compute(RECORDS_MAX * RECORD_BYTES, find).await;
+        let found = leader.leaders.env.compute(RECORDS_MAX * RECORD_BYTES, find).await;
         let next = found.next.map(|position| TreePosition { visits: position.to_bytes() });
         let paths = found.paths.into_iter().map(Into::into).collect();
         Ok(Proto(FindFilesReply { paths, next, skipped: found.skipped }))
@@ -242,8 +263,8 @@ impl Question for FindFiles {
 }
 
 fn health_view(leader: &Leader<'_>) -> Result<HealthView, Denied> {
-    let registry = leader.server.tables(leader.group).with_registry(|registry| registry.clone());
-    HealthView::new(&leader.state, registry, leader.server.env.clock().now())
+    let registry = leader.leaders.tables(leader.group).with_registry(|registry| registry.clone());
+    HealthView::new(&leader.state, registry, leader.leaders.now())
         .ok_or_else(|| Denied::Unavailable("the new leader waits for heartbeats of chunk servers".into()))
 }
 
@@ -262,10 +283,10 @@ fn parse_search(request: FindFilesRequest) -> Result<(Filter, health::TreePositi
             let kind = convert::required("kind", request.kind)?;
             Box::new(move |view, info| view.kind(info) == Some(kind))
         }
-        FileFilter::Unspecified => return Err(Status::new(Code::Invalid, "filter: missing or unknown")),
+        FileFilter::Unspecified => return Err(Status::invalid("filter: missing or unknown")),
     };
     let from = request.from.map(|from| health::TreePosition::from_bytes(&from.visits)).transpose();
-    let from = from.map_err(|_| Status::new(Code::Invalid, "from: malformed; pass the `next` of a reply"))?;
+    let from = from.map_err(|_| Status::invalid("from: malformed; pass the `next` of a reply"))?;
     Ok((wanted, from.unwrap_or_default()))
 }
 

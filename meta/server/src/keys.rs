@@ -2,11 +2,10 @@
 
 use crate::MetaServer;
 use crate::chunk_servers::Follow;
-use crate::groups::{Leader, Proto, Question, Share, cover_all_slots, question};
+use crate::groups::{Leader, Leaders, Proto, Question, Share, cover_all_slots, question};
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::extent::{CompactionJob, SliceInfo};
-use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::identity::{IdentityError, MasterKey};
 use mooseng_core::key::{KeyName, KeyVersion};
 use mooseng_core::namespace::Refusal;
@@ -21,7 +20,7 @@ use mooseng_net::proto::keys::{
     ForgetMasterKeysReply, ForgetMasterKeysRequest, KeyReport, KeyUse, KeyVersionStatus, Keys,
     ListKeysRequest,
 };
-use mooseng_net::rpc::{Call, Code, Status};
+use mooseng_net::rpc::{Call, Status};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,10 +32,6 @@ const SPREAD_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Clone)]
 pub(super) struct KeysService {
     pub(super) server: Arc<MetaServer>,
-}
-
-fn invalid(line: impl Into<String>) -> Status {
-    Status::new(Code::Invalid, line.into())
 }
 
 fn changed() -> Status {
@@ -54,7 +49,10 @@ fn still_needed(KeyVersionStatus { name, version, replaced, .. }: &KeyVersionSta
     } else {
         format!("run `mooseng key rotate {name} --rewrite` first")
     };
-    invalid(format!("version: slices ({}) still need version {version} of {name}; {remedy}", used.slices))
+    Status::invalid(format!(
+        "version: slices ({}) still need version {version} of {name}; {remedy}",
+        used.slices
+    ))
 }
 
 /// The keys, with their use in the root group and in the `others`.
@@ -69,18 +67,16 @@ pub(crate) fn key_report<'a>(
     root.class_keys().report(groups, has_all_slots)
 }
 
-question!(40 => CountKeyUse);
+question!(40 => CountKeyUse -> Share<Proto<GroupKeyUse>>);
 
 /// Counts the slices of each key version.
 impl Question for CountKeyUse {
-    type Answer = Share<Proto<GroupKeyUse>>;
-
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         Ok(leader.share(Proto(GroupKeyUse { versions: leader.state.key_use() })))
     }
 }
 
-impl MetaServer {
+impl Leaders {
     pub(crate) fn keyring(&self) -> Arc<Keyring> {
         self.known_groups.keys().keyring(self.env.authority())
     }
@@ -88,7 +84,15 @@ impl MetaServer {
     pub(crate) fn master_keys(&self) -> Vec<MasterKey> {
         self.known_groups.keys().master_keys()
     }
+}
 
+/// Changes the keys of file data, and opens slices with them.
+#[derive(Clone)]
+pub(crate) struct DataKeys {
+    pub(crate) leaders: Arc<Leaders>,
+}
+
+impl DataKeys {
     /// Unwraps the keys and opens the inline bytes of slices that the caller may read.
     pub(crate) fn open_slices(&self, slices: &mut [SliceInfo]) -> Result<(), Status> {
         let keyring = self.keyring();
@@ -106,32 +110,6 @@ impl MetaServer {
         self.open_slices(&mut job.slices)
     }
 
-    /// Fails if the key of the data at this offset is destroyed. Their reader must not wait for a worker to copy them.
-    pub(crate) async fn refuse_erased(
-        &self,
-        group: GroupId,
-        file: InodeId,
-        offset: u64,
-    ) -> Result<(), Status> {
-        let keyring = self.keyring();
-        if !keyring.keys.has_destroyed() {
-            return Ok(());
-        }
-        let (_, state) = self.replicas.serving(group)?.copy().await?;
-        let extents = Vec::from_iter(state.extents_in(file, offset, offset.saturating_add(1)));
-        let mut slices =
-            Vec::from_iter(extents.iter().filter_map(|extent| state.resolve_slice(extent.slice)));
-        self.locate(&extents, extents.len(), &mut slices).await?;
-        match slices
-            .iter()
-            .filter_map(|info| info.format.key)
-            .find(|version| keyring.keys.is_destroyed(*version))
-        {
-            Some(version) => Err(invalid(format!("the data are erased with key version {version}"))),
-            None => Ok(()),
-        }
-    }
-
     /// Takes one step towards sealing all keys under the master key of a rotation.
     pub(crate) async fn reseal_keys(&self, root: &State) -> Result<(), Status> {
         let command = KeyCommand::reseal(root, self.env.authority(), &self.master_keys());
@@ -140,16 +118,18 @@ impl MetaServer {
 
     fn unusable_master_key(&self, error: IdentityError) -> Status {
         let number = self.identity.server.0;
-        invalid(format!("metadata server {number}: {error}; restart it with the cluster's master.key"))
+        Status::invalid(format!(
+            "metadata server {number}: {error}; restart it with the cluster's master.key"
+        ))
     }
 
     async fn commit_keys(&self, command: KeyCommand) -> Result<(), Status> {
         match self.group()?.propose(CommandKind::Keys(command)).await?.0 {
             Reply::Done => Ok(()),
             Reply::Refused(Refusal::NotFound) => {
-                Err(invalid("previous: the key has no such version; see `mooseng key ls`"))
+                Err(Status::invalid("previous: the key has no such version; see `mooseng key ls`"))
             }
-            Reply::Refused(Refusal::NoSpace) => Err(invalid(format!(
+            Reply::Refused(Refusal::NoSpace) => Err(Status::invalid(format!(
                 "a cluster keeps at most {KEY_VERSIONS_MAX} key versions; remove some with `mooseng key destroy`"
             ))),
             _ => Err(changed()),
@@ -158,10 +138,10 @@ impl MetaServer {
 
     /// Returns when each other group has logged the changes of keys so far.
     pub(crate) async fn spread_key_changes(&self) -> Result<(), Status> {
-        let end = self.env.clock().now() + SPREAD_WAIT;
+        let end = self.now() + SPREAD_WAIT;
         loop {
             match self.ask_all(Follow).await {
-                Err(_) if self.env.clock().now() < end => sleep(&self.env, SPREAD_PAUSE).await,
+                Err(_) if self.now() < end => sleep(&self.env, SPREAD_PAUSE).await,
                 result => return result.map(drop),
             }
         }
@@ -169,7 +149,7 @@ impl MetaServer {
 
     async fn destroy_keys(&self, versions: BTreeSet<KeyVersion>, erase: bool) -> Result<(), Status> {
         let keys = self.confirmed_state().await?.1.class_keys();
-        keys.check_destruction(&versions).map_err(invalid)?;
+        keys.check_destruction(&versions).map_err(Status::invalid)?;
         if versions.iter().all(|version| keys.is_destroyed(*version)) {
             return Ok(());
         }
@@ -208,17 +188,17 @@ impl Keys for KeysService {
         request: AddKeyVersionRequest,
     ) -> Result<AddKeyVersionReply, Status> {
         let server = &self.server;
-        let name: KeyName = request.name.parse().map_err(|why| invalid(format!("name: {why}")))?;
+        let name: KeyName = request.name.parse().map_err(|why| Status::invalid(format!("name: {why}")))?;
         let previous = KeyVersion::from_raw(request.previous);
         let (_, root) = server.confirmed_state().await?;
         let tool = server.env.authority();
         let command = KeyCommand::draw(&root, tool, &server.master_keys(), name.clone(), previous);
-        server.commit_keys(command.map_err(|error| server.unusable_master_key(error))?).await?;
+        server.keys.commit_keys(command.map_err(|error| server.keys.unusable_master_key(error))?).await?;
         let added = server.confirmed_state().await?.1.key_after(&name, previous).ok_or_else(changed)?;
         // A recovery may find only a copy of the root group from before this.
-        server.spread_key_changes().await?;
-        server.commit_keys(KeyCommand::Activate { version: added, rewrites: request.rewrite }).await?;
-        server.spread_key_changes().await?;
+        server.keys.spread_key_changes().await?;
+        server.keys.commit_keys(KeyCommand::Activate { version: added, rewrites: request.rewrite }).await?;
+        server.keys.spread_key_changes().await?;
         let version = server.confirmed_state().await?.1.current_key(Some(&name));
         Ok(AddKeyVersionReply { version: version.ok_or_else(|| unknown_key(&name))?.to_raw() })
     }
@@ -237,9 +217,10 @@ impl Keys for KeysService {
     ) -> Result<DestroyKeyVersionsReply, Status> {
         let versions: Option<BTreeSet<KeyVersion>> =
             request.versions.into_iter().map(KeyVersion::from_raw).collect();
-        let versions = versions.ok_or_else(|| invalid("versions: they begin at 1; see `mooseng key ls`"))?;
-        self.server.destroy_keys(versions, request.erase).await?;
-        self.server.spread_key_changes().await.map(|()| DestroyKeyVersionsReply {})
+        let versions =
+            versions.ok_or_else(|| Status::invalid("versions: they begin at 1; see `mooseng key ls`"))?;
+        self.server.keys.destroy_keys(versions, request.erase).await?;
+        self.server.keys.spread_key_changes().await.map(|()| DestroyKeyVersionsReply {})
     }
 
     async fn forget_master_keys(
@@ -247,6 +228,6 @@ impl Keys for KeysService {
         _: Call,
         _: ForgetMasterKeysRequest,
     ) -> Result<ForgetMasterKeysReply, Status> {
-        self.server.forget_master_keys().await.map(|()| ForgetMasterKeysReply {})
+        self.server.hosts.forget_master_keys().await.map(|()| ForgetMasterKeysReply {})
     }
 }

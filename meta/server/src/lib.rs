@@ -46,27 +46,23 @@ use chunk_servers::drain;
 pub use config::{FormatConfig, MetaServerConfig, Tap};
 pub use disk::stored_groups;
 pub use format::{format, format_groups};
-use groups::layout;
+use groups::{Leaders, layout};
 pub use hosts::founding::Founding;
 pub use hosts::reachability::{Reachability, is_wildcard, reachability};
 pub use hosts::{CertificateConfig, MasterKeyFile};
 pub use maintenance::MaintenanceConfig;
 pub use mooseng_meta_service::leases::LEASE_BYTES;
-use replicas::{raft, rejoin, supervisor};
+use replicas::{ReplicaTable, raft, rejoin, supervisor};
 pub use upgrade::{survey_answer, survey_question};
 
 use futures::future::BoxFuture;
-use maintenance::MaintenanceProgress;
-use mooseng_core::env::{Address, DiskError, Env, Secrets};
-use mooseng_core::id::{GroupId, SLOTS, ServerId, SessionId};
-use mooseng_meta_maintenance::group_balance::SlotLoads;
-use mooseng_meta_maintenance::registry::Registry;
+use mooseng_core::env::{Address, DiskError, Env};
+use mooseng_core::id::{GroupId, SLOTS};
 use mooseng_meta_raft::condition::SharedConditions;
 use mooseng_meta_raft::disk_space::DiskUsage;
 use mooseng_meta_raft::quiescence::SharedPresence;
 use mooseng_meta_raft::retention::SharedRetention;
 use mooseng_meta_service::leases::LeaseBudget;
-use mooseng_meta_service::{FileServiceHandle, KnownGroups};
 use mooseng_net::proto::admin::AdminHandler;
 use mooseng_net::proto::audit::AuditChainsHandler;
 use mooseng_net::proto::backup::BackupHandler;
@@ -89,10 +85,7 @@ use mooseng_net::proto::upgrade::{ProcessHandler, UpgradeHandler};
 use mooseng_net::proto::views::ViewsHandler;
 use mooseng_net::rpc::{self, Channels};
 use mooseng_storage::{Identity, Role, StorageError};
-use replicas::ReplicaTable;
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use tables::LeaderTables;
+use std::sync::{Arc, Mutex, OnceLock};
 
 /// Why a server does not start, or stops: one line for an operator.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -111,68 +104,113 @@ impl From<StorageError> for MetaServerError {
     }
 }
 
-/// State shared by a server's tasks and services.
+/// The subjects of a server, and the state of its remaining tasks and services.
 struct MetaServer {
-    env: Env,
-    config: MetaServerConfig,
-    identity: Identity,
-    channels: Channels,
-    replicas: ReplicaTable,
-    known_groups: Arc<KnownGroups>,
+    leaders: Arc<Leaders>,
+    backups: backup::service::BackupService,
+    drains: drain::DrainService,
+    health: health::Health,
+    history: snapshots::HistoryService,
+    hosts: hosts::HostsService,
+    keys: keys::DataKeys,
+    layout: layout::LayoutService,
+    locations: namespace::Locations,
+    moves: slots::SlotMovesService,
+    notes: audit::Notes,
+    quotas: quota::Quotas,
+    reach: exports::Reach,
+    safety: volumes::VolumeSafety,
+    scrubber: Arc<scrub::Scrubber>,
+    sessions: sessions::Sessions,
+    upgrade: upgrade::UpgradeService,
+    views: views::ViewReader,
     lease_budget: Arc<LeaseBudget>,
-    presence: SharedPresence,
     conditions: SharedConditions,
     retention: SharedRetention,
     metalogger_state: metaloggers::MetaloggerState,
-    /// The members of the root group.
-    addresses: Mutex<BTreeMap<ServerId, Address>>,
-    /// Held from reading the placement of a group until its change is logged.
-    placing: futures::lock::Mutex<()>,
-    /// Held while the barrier of a backup or a restore point runs.
-    barrier_turn: Arc<futures::lock::Mutex<()>>,
-    slot_loads: Mutex<SlotLoads>,
-    snapshot_queue: Mutex<snapshots::SnapshotQueue>,
-    /// How many closed groups each session has left.
-    groups_left: Mutex<BTreeMap<SessionId, u64>>,
     couriers: groups::Couriers,
     admission: rpc::Admission,
-    /// By the number of the group.
-    tables: Vec<OnceLock<Box<LeaderTables>>>,
-    reach_cache: Mutex<mooseng_meta_state::exports::reach::ReachCache>,
     disk: Arc<DiskUsage>,
-    /// Draws secrets and serial numbers.
-    rng: Mutex<Secrets>,
     rotation: Mutex<exports::Rotation>,
     revoked_exports: backup::revocations::TaggedExports,
-    upgrade: upgrade::UpgradeState,
-    authority: hosts::AuthorityState,
     gateway_reports: volumes::GatewayReports,
-    scheduled_attempts: Mutex<snapshots::ScheduledAttempts>,
-    notes: audit::Notes,
-    scrubber: scrub::Scrubber,
+}
+
+/// Lets these types use their [`Leaders`] without naming the field.
+macro_rules! with_leaders {
+    ($($name:ty),*) => {$(
+        impl std::ops::Deref for $name {
+            type Target = Arc<Leaders>;
+
+            fn deref(&self) -> &Self::Target {
+                &self.leaders
+            }
+        }
+    )*};
+}
+
+with_leaders! {
+    MetaServer, backup::service::BackupService, drain::DrainService, exports::Reach,
+    health::Health, hosts::HostsService, keys::DataKeys, layout::LayoutService, namespace::Locations, quota::Quotas,
+    scrub::Scrubber, sessions::Sessions, slots::SlotMovesService, snapshots::HistoryService, upgrade::UpgradeService,
+    views::ViewReader, volumes::VolumeSafety
 }
 
 impl MetaServer {
-    /// The root group. It has the sessions and the chunk servers.
-    fn group(&self) -> Result<FileServiceHandle, rpc::Status> {
-        self.replicas.serving(GroupId::ROOT)
-    }
-
-    /// The tables of a group that this server hosts.
-    fn tables(&self, group: GroupId) -> &LeaderTables {
-        self.tables[group.0 as usize].get_or_init(|| Box::new(LeaderTables::new(&self.config)))
-    }
-
-    fn with_progress<T>(&self, access: impl FnOnce(&mut MaintenanceProgress) -> T) -> T {
-        self.tables(GroupId::ROOT).with_progress(access)
-    }
-
-    fn with_rng<T>(&self, access: impl FnOnce(&mut Secrets) -> T) -> T {
-        access(&mut self.rng.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    fn with_registry<T>(&self, access: impl FnOnce(&mut Registry) -> T) -> T {
-        self.tables(GroupId::ROOT).with_registry(access)
+    async fn new(shared: Arc<Leaders>, admission: rpc::Admission) -> Self {
+        let Leaders { env, config, .. } = &*shared;
+        let leaders = || shared.clone();
+        let keys = keys::DataKeys { leaders: leaders() };
+        let health = health::Health { leaders: leaders() };
+        let sessions = sessions::Sessions { leaders: leaders() };
+        let safety = volumes::VolumeSafety { leaders: leaders() };
+        let reach = exports::Reach { leaders: leaders(), reach_cache: Arc::default() };
+        let rng = Arc::new(Mutex::new(env.secrets("secrets")));
+        let authority = Arc::new(hosts::AuthorityState::new(config.certificates.report_window));
+        let hosts = hosts::HostsService { leaders: leaders(), keys: keys.clone(), authority, rng };
+        let state = Arc::new(upgrade::UpgradeState::new(env));
+        let upgrade = upgrade::UpgradeService { leaders: leaders(), health: health.clone(), state };
+        let (placing, groups_left, snapshot_queue, scheduled_attempts) = Default::default();
+        Self {
+            leaders: leaders(),
+            backups: backup::service::BackupService { leaders: leaders() },
+            drains: drain::DrainService { leaders: leaders() },
+            history: snapshots::HistoryService { leaders: leaders(), snapshot_queue, scheduled_attempts },
+            layout: layout::LayoutService {
+                leaders: leaders(),
+                upgrade: upgrade.clone(),
+                placing,
+                groups_left,
+            },
+            locations: namespace::Locations { leaders: leaders(), keys: keys.clone() },
+            moves: slots::SlotMovesService { leaders: leaders(), sessions: sessions.clone() },
+            quotas: quota::Quotas { leaders: leaders() },
+            scrubber: Arc::new(scrub::Scrubber::new(hosts.clone())),
+            views: views::ViewReader {
+                leaders: leaders(),
+                reach: reach.clone(),
+                safety: safety.clone(),
+                sessions: sessions.clone(),
+            },
+            lease_budget: Arc::new(LeaseBudget::new(config.files.leases_max)),
+            conditions: SharedConditions::default(),
+            retention: SharedRetention::new(config.retention),
+            metalogger_state: metaloggers::MetaloggerState::new(env),
+            couriers: groups::Couriers::default(),
+            disk: Arc::default(),
+            rotation: Mutex::default(),
+            revoked_exports: Default::default(),
+            gateway_reports: volumes::GatewayReports::default(),
+            notes: audit::Notes::start(env, config.server).await,
+            admission,
+            health,
+            hosts,
+            keys,
+            reach,
+            safety,
+            sessions,
+            upgrade,
+        }
     }
 }
 
@@ -194,39 +232,19 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
     let mut admission = rpc::Admission::new(&rpc_config);
     admission.revoked = config.revoked.clone().unwrap_or_default();
     admission.relay_targets = config.members.clone();
-    let server = Arc::new(MetaServer {
+    let leaders = Leaders {
         env: env.clone(),
         identity,
         channels,
         replicas: ReplicaTable::new(&config.groups),
         known_groups: Arc::default(),
-        lease_budget: Arc::new(LeaseBudget::new(config.files.leases_max)),
         presence: SharedPresence::default(),
-        conditions: SharedConditions::default(),
-        retention: SharedRetention::new(config.retention),
-        metalogger_state: metaloggers::MetaloggerState::new(&env),
         addresses: Mutex::default(),
-        placing: futures::lock::Mutex::new(()),
-        barrier_turn: Arc::default(),
         slot_loads: Mutex::default(),
-        snapshot_queue: Mutex::default(),
-        groups_left: Mutex::default(),
-        couriers: groups::Couriers::default(),
-        admission: admission.clone(),
         tables: (0..=SLOTS).map(|_| OnceLock::new()).collect(),
-        reach_cache: Mutex::default(),
-        disk: Arc::default(),
-        rng: Mutex::new(env.secrets("secrets")),
-        rotation: Mutex::default(),
-        revoked_exports: Default::default(),
-        upgrade: upgrade::UpgradeState::new(&env),
-        gateway_reports: volumes::GatewayReports::default(),
-        scheduled_attempts: Mutex::default(),
-        scrubber: scrub::Scrubber::default(),
-        notes: audit::Notes::start(&env, config.server).await,
-        authority: hosts::AuthorityState::new(config.certificates.report_window),
         config,
-    });
+    };
+    let server = Arc::new(MetaServer::new(Arc::new(leaders), admission.clone()).await);
     server.known_groups.keys().set_master_keys(server.config.master_keys.clone());
     server.known_groups.memory().set_budget(server.config.memory_budget.unwrap_or(0));
     env.spawn("services", rpc::serve(env.clone(), listener, services(&server), rpc_config, admission));
@@ -234,18 +252,18 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
     env.spawn("links checked", replicas::links::check_all(server.clone()));
     env.spawn("disk watched", disk::watch(env.clone(), server.disk.clone()));
     if let Some(address) = server.config.advertise.clone() {
-        env.spawn("announce", hosts::announce(server.clone(), address));
+        env.spawn("announce", hosts::announce(server.hosts.clone(), address));
     }
     if !server.config.master_keys.is_empty() {
         env.spawn("departures", hosts::finish_departures(server.clone()));
-        env.spawn("rotations", hosts::finish_rotations(server.clone()));
+        env.spawn("rotations", hosts::finish_rotations(server.hosts.clone()));
     }
     if let Some(pause) = server.config.replaced_check_pause {
         env.spawn("replaced check", replaced::watch(server.clone(), pause));
     }
     let journal = supervisor::groups(server.clone()).await?;
-    env.spawn("scrub", scrub::run(server.clone(), journal.clone()));
-    futures::future::join(server.ask_for_restart(), layout::host_all(&server, journal)).await;
+    env.spawn("scrub", scrub::run(server.scrubber.clone(), journal.clone()));
+    futures::future::join(server.upgrade.ask_for_restart(), layout::host_all(&server, journal)).await;
     Ok(())
 }
 
@@ -254,21 +272,21 @@ fn services(server: &Arc<MetaServer>) -> impl rpc::Handler + use<> {
     let metadata = MetadataHandler::new(namespace::MetadataService { server: server.clone() });
     let cluster = ClusterHandler::new(cluster::ClusterService { server: server.clone() });
     let rare = (cluster, AdminHandler::new(admin::AdminService { server: server.clone() }));
-    let rare = (rare, DrainHandler::new(drain::DrainService { server: server.clone() }));
-    let rare = (rare, HostsHandler::new(hosts::HostsService { server: server.clone() }));
+    let rare = (rare, DrainHandler::new(server.drains.clone()));
+    let rare = (rare, HostsHandler::new(server.hosts.clone()));
     let rare = (rare, ExportsHandler::new(exports::ExportsService { server: server.clone() }));
-    let rare = (rare, BackupHandler::new(backup::service::BackupService { server: server.clone() }));
-    let upgrade = upgrade::UpgradeService { server: server.clone() };
+    let rare = (rare, BackupHandler::new(server.backups.clone()));
+    let upgrade = server.upgrade.clone();
     let rare = (rare, (ProcessHandler::new(upgrade.clone()), UpgradeHandler::new(upgrade)));
     let rare = (rare, RecoveryHandler::new(replaced::RecoveryService { server: server.clone() }));
     let rare = (rare, GroupsHandler::new(groups::GroupsService { server: server.clone() }));
-    let rare = (rare, LayoutHandler::new(layout::LayoutService { server: server.clone() }));
-    let rare = (rare, SlotMovesHandler::new(slots::SlotMovesService { server: server.clone() }));
+    let rare = (rare, LayoutHandler::new(server.layout.clone()));
+    let rare = (rare, SlotMovesHandler::new(server.moves.clone()));
     let rare = (rare, ConsolesHandler::new(hosts::consoles::ConsolesService::new(server.clone())));
     let rare = (rare, VolumesHandler::new(volumes::VolumesService { server: server.clone() }));
     let rare = (rare, SupportHandler::new(support::SupportService { server: server.clone() }));
     let rare = (rare, ViewsHandler::new(views::ViewsService { server: server.clone() }));
-    let rare = (rare, HistoryHandler::new(snapshots::HistoryService { server: server.clone() }));
+    let rare = (rare, HistoryHandler::new(server.history.clone()));
     let rare = (rare, MetaloggersHandler::new(metaloggers::MetaloggersService { server: server.clone() }));
     let rare = (rare, KeysHandler::new(keys::KeysService { server: server.clone() }));
     let rare = (rare, AuditChainsHandler::new(audit::ChainsService { server: server.clone() }));

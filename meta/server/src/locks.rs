@@ -14,12 +14,10 @@ use std::time::Duration;
 /// The least time between two searches of one group.
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 
-question!(60 => ListLockWaits);
+question!(60 => ListLockWaits -> Vec<Proto<LockWaitEdge>>);
 
 /// The waits for fcntl locks in this group.
 impl Question for ListLockWaits {
-    type Answer = Vec<Proto<LockWaitEdge>>;
-
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         let encode = |WaitEdge { waiter: (session, owner), number, holder: (holder_session, holder) }| {
             LockWaitEdge { session: session.0, owner, number, holder_session: holder_session.0, holder }

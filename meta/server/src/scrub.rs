@@ -1,7 +1,9 @@
 //! Checks what a restart needs: the identity, the journal, the snapshots and `master.key`. The server heals a damaged
 //! journal or snapshot by writing a new snapshot from memory, which also frees the journal's old segments.
 
-use crate::{MetaServer, disk};
+use crate::disk;
+use crate::groups::Leaders;
+use crate::hosts::HostsService;
 use futures::channel::oneshot;
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::event::Event;
@@ -55,8 +57,9 @@ impl Fault {
     }
 }
 
-#[derive(Default)]
 pub(crate) struct Scrubber {
+    pub(crate) leaders: Arc<Leaders>,
+    hosts: HostsService,
     journal: OnceLock<Journal>,
     /// Found, and not healed yet.
     faults: Mutex<BTreeSet<Fault>>,
@@ -64,6 +67,11 @@ pub(crate) struct Scrubber {
 }
 
 impl Scrubber {
+    pub(crate) fn new(hosts: HostsService) -> Self {
+        let (journal, faults, turn) = Default::default();
+        Self { leaders: hosts.leaders.clone(), hosts, journal, faults, turn }
+    }
+
     fn faults(&self) -> MutexGuard<'_, BTreeSet<Fault>> {
         self.faults.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -73,44 +81,44 @@ impl Scrubber {
     }
 }
 
-pub(crate) async fn run(server: Arc<MetaServer>, journal: Journal) {
-    let _ = server.scrubber.journal.set(journal);
+pub(crate) async fn run(scrubber: Arc<Scrubber>, journal: Journal) {
+    let _ = scrubber.journal.set(journal);
     // The start has just read everything.
-    let mut due = server.env.clock().now() + limit!(SCRUB_PAUSE, CHECK_PAUSE);
+    let mut due = scrubber.now() + limit!(SCRUB_PAUSE, CHECK_PAUSE);
     loop {
-        sleep(&server.env, CHECK_PAUSE).await;
-        let _turn = server.scrubber.turn.lock().await;
-        if server.env.clock().now() >= due {
-            server.check_all().await;
-            due = server.env.clock().now() + limit!(SCRUB_PAUSE, CHECK_PAUSE);
+        sleep(&scrubber.env, CHECK_PAUSE).await;
+        let _turn = scrubber.turn.lock().await;
+        if scrubber.now() >= due {
+            scrubber.check_all().await;
+            due = scrubber.now() + limit!(SCRUB_PAUSE, CHECK_PAUSE);
         } else {
-            server.check_again().await;
-            server.check(Fault::MasterKey).await;
+            scrubber.check_again().await;
+            scrubber.check(Fault::MasterKey).await;
         }
     }
 }
 
-impl MetaServer {
+impl Scrubber {
     /// Checks everything now, and waits for the healing. Only this writes the master key again.
     pub(crate) async fn scrub(self: &Arc<Self>) -> ScrubReply {
-        let (server, (sender, reply)) = (self.clone(), oneshot::channel());
+        let (scrubber, (sender, reply)) = (self.clone(), oneshot::channel());
         self.env.spawn("scrub", async move {
-            let _turn = server.scrubber.turn.lock().await;
-            server.check_all().await;
-            let found = server.scrubber.faults().clone();
+            let _turn = scrubber.turn.lock().await;
+            scrubber.check_all().await;
+            let found = scrubber.faults().clone();
             if found.contains(&Fault::MasterKey) {
-                server.save_master_keys_again().await;
-                server.check(Fault::MasterKey).await;
+                scrubber.hosts.save_master_keys_again().await;
+                scrubber.check(Fault::MasterKey).await;
             }
             let healing = async {
-                while server.scrubber.faults().iter().any(|fault| fault.heals_by_itself()) {
-                    sleep(&server.env, HEALING_PAUSE).await;
-                    server.check_again().await;
+                while scrubber.faults().iter().any(|fault| fault.heals_by_itself()) {
+                    sleep(&scrubber.env, HEALING_PAUSE).await;
+                    scrubber.check_again().await;
                 }
             };
-            let _ = timeout(&server.env, HEALING_MAX, healing).await;
-            let healed = found.difference(&server.scrubber.faults()).map(|fault| fault.name()).collect();
-            let _ = sender.send(ScrubReply { healed, faults: server.scrubber.warnings() });
+            let _ = timeout(&scrubber.env, HEALING_MAX, healing).await;
+            let healed = found.difference(&scrubber.faults()).map(|fault| fault.name()).collect();
+            let _ = sender.send(ScrubReply { healed, faults: scrubber.warnings() });
         });
         reply.await.unwrap_or_default()
     }
@@ -125,7 +133,7 @@ impl MetaServer {
     }
 
     async fn check_again(&self) {
-        let faults = self.scrubber.faults().clone();
+        let faults = self.faults().clone();
         for fault in faults {
             self.check(fault).await;
         }
@@ -139,16 +147,16 @@ impl MetaServer {
             Fault::Snapshot(group) => self.is_snapshot_damaged(group).await,
             Fault::MasterKey => self.is_master_key_missing().await,
         };
-        if is_present && self.scrubber.faults().insert(fault) {
+        if is_present && self.faults().insert(fault) {
             self.env.note(Event::Note(fault.warning()));
-        } else if !is_present && self.scrubber.faults().remove(&fault) {
+        } else if !is_present && self.faults().remove(&fault) {
             probe!("damage to the metadata on disk is healed");
             self.env.note(Event::Note(format!("healed: {}", fault.name())));
         }
     }
 
     async fn is_journal_damaged(&self) -> bool {
-        let Some(journal) = self.scrubber.journal.get() else { return false };
+        let Some(journal) = self.journal.get() else { return false };
         if !journal.has_damage() && journal.verify(&self.env).await {
             return false;
         }
@@ -178,7 +186,7 @@ impl MetaServer {
 
     async fn is_master_key_missing(&self) -> bool {
         let Some(file) = &self.config.master_key_file else { return false };
-        let _saving = self.authority.saving.lock().await;
+        let _saving = self.hosts.authority.saving.lock().await;
         let Some(key) = self.master_keys().into_iter().next() else { return false };
         !file.contains(key).await
     }

@@ -3,20 +3,21 @@
 //! Any replica of the root group is a valid source, however far it lags: a session that has ended never returns, and a
 //! group refuses a registration from a state older than one by which it has ended sessions.
 
-use crate::MetaServer;
 use crate::chunk_servers::leads;
-use crate::groups::{Leader, LedGroup, Proto, Question, question};
-use crate::namespace::unknown_session;
+use crate::groups::{Leader, Leaders, LedGroup, Proto, Question, question};
+use crate::namespace::{REPLACED, unknown_session};
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::{plant, probe};
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_service::FileServiceHandle;
+use mooseng_meta_state::backup::generation::{SESSIONS_AHEAD_MIN, SessionOrigin};
 use mooseng_meta_state::command::{CommandKind, GroupCommand, Reply};
 use mooseng_meta_state::{Field, State};
 use mooseng_net::convert;
 use mooseng_net::proto::admin::{ListSessionsReply, SessionStatus};
 use mooseng_net::proto::groups::{FindSessionsReply, FindSessionsRequest, LiveSession};
-use mooseng_net::rpc::{Code, Status};
+use mooseng_net::rpc::Status;
+use std::sync::Arc;
 
 /// Max sessions in one lookup.
 const SESSIONS_MAX: usize = 1_024;
@@ -42,7 +43,12 @@ fn find(root: &State, sessions: &[u64]) -> FindSessionsReply {
     reply
 }
 
-impl MetaServer {
+#[derive(Clone)]
+pub(crate) struct Sessions {
+    pub(crate) leaders: Arc<Leaders>,
+}
+
+impl Sessions {
     /// Adds the open files, locks and delegations in the other groups to a page of the root group's sessions.
     pub(crate) async fn complete_sessions(&self, mut sessions: Vec<SessionStatus>) -> ListSessionsReply {
         let mut silent_groups = Vec::new();
@@ -90,7 +96,7 @@ impl MetaServer {
         request: &FindSessionsRequest,
     ) -> Result<FindSessionsReply, Status> {
         if request.sessions.len() > SESSIONS_MAX {
-            return Err(Status::new(Code::Invalid, format!("sessions: more than {SESSIONS_MAX}")));
+            return Err(Status::invalid(format!("sessions: more than {SESSIONS_MAX}")));
         }
         let (_, root) = self.group()?.copy().await?;
         Ok(find(&root, &request.sessions))
@@ -114,6 +120,11 @@ impl MetaServer {
             client.find_sessions(request, deadline).await
         };
         self.ask_any(self.peers(), call, is_useful).await
+    }
+
+    /// Like [`Self::with_session`], for the group that a request names.
+    pub(crate) async fn in_group(&self, named: u64, session: SessionId) -> Result<FileServiceHandle, Status> {
+        self.with_session(self.named_group(named)?, session).await
     }
 
     /// Returns the handle of a group that has or had the session. Afterwards, the group's `UnknownSession` is final.
@@ -140,7 +151,7 @@ impl MetaServer {
         }
         if !state.has_session(session) {
             let found = self.find_sessions(&state, vec![session.0]).await.ok_or_else(|| {
-                Status::new(Code::Unavailable, "no reachable replica of the root group knows the session")
+                Status::unavailable("no reachable replica of the root group knows the session")
             })?;
             let LiveSession { nonce, caches, export, .. } = found.live.first().ok_or_else(unknown_session)?;
             if let Ok(copy) = Field::from_bytes(export) {
@@ -171,6 +182,19 @@ impl MetaServer {
             led.handle.end_sessions(found.ended.into_iter().map(SessionId).collect(), found.index);
         }
     }
+
+    /// The reply for a session that a group does not have. Only its own generation, or a later one, may end a session.
+    pub(crate) async fn refuse_session(&self, session: SessionId) -> Status {
+        if session.0 < SESSIONS_AHEAD_MIN {
+            return unknown_session();
+        }
+        let origin = async { Ok(self.group()?.copy().await?.1.session_origin(session)) };
+        match Box::pin(origin).await {
+            Ok(SessionOrigin::Later) => Status::unavailable(REPLACED),
+            Ok(_) => unknown_session(),
+            Err(status) => status,
+        }
+    }
 }
 
 async fn log_registration(handle: &FileServiceHandle, command: GroupCommand) -> Result<(), Status> {
@@ -184,12 +208,10 @@ async fn log_registration(handle: &FileServiceHandle, command: GroupCommand) -> 
     }
 }
 
-question!(80 => ListSessions { after: u64, last: u64 });
+question!(80 => ListSessions { after: u64, last: u64 } -> Vec<Proto<SessionStatus>>);
 
 /// Lists a group's sessions in the range of one page of the root group.
 impl Question for ListSessions {
-    type Answer = Vec<Proto<SessionStatus>>;
-
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         let (mut sessions, mut after) = (Vec::new(), self.after);
         while after < self.last {
@@ -201,12 +223,10 @@ impl Question for ListSessions {
     }
 }
 
-question!(81 => EndSession { session: SessionId, map_index: u64 });
+question!(81 => EndSession { session: SessionId, map_index: u64 } -> bool);
 
 /// Begins to end a session that the root group had ended by `map_index`. False once it is gone and cannot return.
 impl Question for EndSession {
-    type Answer = bool;
-
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         leader.refuse_root()?;
         let Self { session, map_index } = self;

@@ -36,6 +36,8 @@ pub(super) struct LeaderTables {
     /// The task that drives a move out of this group holds this.
     pub(super) moving_slots: futures::lock::Mutex<()>,
     pub(super) searching_deadlocks: futures::lock::Mutex<()>,
+    /// The root group's leader holds this while the barrier of a backup or a restore point runs.
+    pub(super) barrier_turn: Arc<futures::lock::Mutex<()>>,
     /// A cache of the sessions that this group has registered. The root group does not use it.
     registered: Mutex<BTreeSet<SessionId>>,
     claims: Mutex<AllowanceClaims>,
@@ -64,6 +66,7 @@ impl LeaderTables {
             changing_modes: futures::lock::Mutex::new(()),
             moving_slots: futures::lock::Mutex::new(()),
             searching_deadlocks: futures::lock::Mutex::new(()),
+            barrier_turn: Arc::default(),
             registered: Mutex::default(),
             claims: Mutex::default(),
             cap_reporter: Mutex::default(),

@@ -81,6 +81,14 @@ impl Status {
         Self { leader, ..Self::new(Code::NotLeader, "this server is not the leader") }
     }
 
+    pub fn invalid(line: impl Into<String>) -> Self {
+        Self::new(Code::Invalid, line)
+    }
+
+    pub fn unavailable(line: impl Into<String>) -> Self {
+        Self::new(Code::Unavailable, line)
+    }
+
     pub fn overloaded(what: &str) -> Self {
         Self::new(Code::Overloaded, what)
     }

@@ -8,7 +8,7 @@ use mooseng_net::convert;
 use mooseng_net::proto::audit::{
     AuditChains, ChainMark, ListChainReply, ListChainRequest, ReportChainReply, ReportChainRequest,
 };
-use mooseng_net::rpc::{Call, Code, Status};
+use mooseng_net::rpc::{Call, Status};
 use std::sync::Arc;
 
 #[derive(Clone)]
@@ -23,8 +23,7 @@ impl AuditChains for ChainsService {
         request: ReportChainRequest,
     ) -> Result<ReportChainReply, Status> {
         let ChainMark { feed, position, hash, .. } = convert::required("mark", request.mark)?;
-        let hash =
-            hash[..].try_into().map_err(|_| Status::new(Code::Invalid, "mark.hash: must have 32 bytes"))?;
+        let hash = hash[..].try_into().map_err(|_| Status::invalid("mark.hash: must have 32 bytes"))?;
         let report = ChainReport {
             principal: call.claims()?.principal.to_string(),
             round: RoundHash { feed, position, hash },
@@ -32,10 +31,9 @@ impl AuditChains for ChainsService {
         };
         match self.server.group()?.propose(CommandKind::Chain(Box::new(report))).await?.0 {
             Reply::Done => Ok(ReportChainReply {}),
-            _ => Err(Status::new(
-                Code::Invalid,
-                format!("the cluster keeps the hashes of {CHAINS_MAX} metaloggers; revoke one that is gone"),
-            )),
+            _ => Err(Status::invalid(format!(
+                "the cluster keeps the hashes of {CHAINS_MAX} metaloggers; revoke one that is gone"
+            ))),
         }
     }
 

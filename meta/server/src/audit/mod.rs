@@ -10,7 +10,6 @@ mod ring;
 pub(crate) use chains::ChainsService;
 pub(crate) use noting::Noting;
 
-use crate::MetaServer;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::channel::mpsc;
@@ -32,6 +31,7 @@ const COUNTER_FILE: &str = "notes";
 const COUNTER_PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) struct Notes {
+    env: Env,
     ring: Arc<Mutex<NoteRing>>,
     /// Wakes the task that saves the counter.
     changed: Mutex<mpsc::Sender<()>>,
@@ -45,7 +45,7 @@ impl Notes {
         let ring = Arc::new(Mutex::new(NoteRing::new(NotePosition { server: server.0, run, next })));
         let (changed, changes) = mpsc::channel(0);
         env.spawn("notes counted", keep_counter(env.clone(), ring.clone(), changes));
-        Self { ring, changed: Mutex::new(changed), limits: Mutex::default() }
+        Self { env: env.clone(), ring, changed: Mutex::new(changed), limits: Mutex::default() }
     }
 
     fn push(&self, note: AuditNote) {
@@ -98,13 +98,13 @@ fn note_of(call: &Call, kind: NoteKind, action: &str) -> AuditNote {
     }
 }
 
-impl MetaServer {
+impl Notes {
     fn note(&self, note: AuditNote) {
-        self.notes.push(AuditNote { time: self.env.clock().wall().0, ..note });
+        self.push(AuditNote { time: self.env.clock().wall().0, ..note });
     }
 
     pub(crate) fn notes_since(&self, request: NotesRequest) -> NotePage {
-        lock(&self.notes.ring).page(&request.positions, self.env.clock().wall().0)
+        lock(&self.ring).page(&request.positions, self.env.clock().wall().0)
     }
 
     /// Notes a mount's request if its export has refused it, or wants its opens.
@@ -126,12 +126,12 @@ impl MetaServer {
         if let (Some(who), &Err(refusal)) = (&call.who, outcome)
             && (refusal.is_over_quota() || refusal == Refusal::TooManyLocks)
         {
-            lock(&self.notes.limits).add(&who.principal, refusal, uid, self.env.clock().now());
+            lock(&self.limits).add(&who.principal, refusal, uid, self.env.clock().now());
         }
     }
 
     pub(crate) fn limited_tenants(&self) -> Vec<String> {
-        lock(&self.notes.limits).lines(self.env.clock().now())
+        lock(&self.limits).lines(self.env.clock().now())
     }
 
     /// The log has the changes of an operator's session. Only this note tells whose session it is.

@@ -95,6 +95,7 @@ impl<H: Handler> Handler for Noting<H> {
     fn on_denied(&self, method: u32, call: &Call, status: &Status) {
         let name = Method::numbered(method).map_or("unknown", |method| method.name);
         self.server
+            .notes
             .note(AuditNote { error: status.message.clone(), ..note_of(call, NoteKind::Denied, name) });
     }
 
@@ -102,7 +103,7 @@ impl<H: Handler> Handler for Noting<H> {
         let call = incoming.call.clone();
         let mut note = plant!("operator-calls-unnoted", note_of_change(method, &incoming), None);
         if let Some(note) = &mut note {
-            note.time = self.server.env.clock().wall().0;
+            note.time = self.server.wall().0;
         }
         let mut pending = PendingNote { server: &self.server, note };
         let result = self.services.handle(method, incoming).await;

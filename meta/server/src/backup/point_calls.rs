@@ -1,17 +1,15 @@
 //! The leaders' side of restore points. [`super::points`] makes these calls.
 
 use super::service::share;
-use crate::MetaServer;
+use crate::backup::service::BackupService;
 use mooseng_core::id::GroupId;
 use mooseng_core::time::WallTime;
 use mooseng_meta_state::backup::points::{GroupMark, Point, PointCommand};
 use mooseng_meta_state::command::{BackupCommand, CommandKind, Reply};
 use mooseng_meta_state::{Field, GROUPS_MAX, State};
 use mooseng_net::convert;
-use mooseng_net::proto::backup::{
-    BackupStep, ChangePointReply, ChangePointRequest, MarkPointRequest, PointMark, PointPlan,
-};
-use mooseng_net::rpc::{Code, Status};
+use mooseng_net::proto::backup::{BackupStep, ChangePointReply, ChangePointRequest, PointMark, PointPlan};
+use mooseng_net::rpc::Status;
 use std::collections::BTreeMap;
 
 pub(super) fn period_ms(root: &State) -> u64 {
@@ -33,20 +31,14 @@ fn point(marks: &[PointMark]) -> Option<Point> {
     Some(point)
 }
 
-impl MetaServer {
+impl BackupService {
     fn is_short_of_disks(&self) -> bool {
         self.tables(GroupId::ROOT).with_registry(|registry| registry.trash.is_short())
     }
 
-    /// Asks no quorum, so a quiescent group stays quiescent.
-    pub(super) async fn mark_point(&self, request: MarkPointRequest) -> Result<PointMark, Status> {
-        let (group, handle) = self.named_group(request.group)?;
-        Ok(self.mark(&self.leading_group(group, handle).await?.2))
-    }
-
     pub(crate) fn mark(&self, state: &State) -> PointMark {
         let group = state.group();
-        let now = self.env.clock().wall();
+        let now = self.wall();
         let newest = state.points().last();
         let plan = (group == GroupId::ROOT).then(|| PointPlan {
             due: state.is_point_due(now),
@@ -67,19 +59,18 @@ impl MetaServer {
         }
     }
 
-    pub(super) async fn change_point(&self, request: ChangePointRequest) -> Result<ChangePointReply, Status> {
+    pub(super) async fn log_point(&self, request: ChangePointRequest) -> Result<ChangePointReply, Status> {
         let root = self.group()?;
         let number = request.point;
-        let invalid = |line: &'static str| Status::new(Code::Invalid, line);
         let step = match request.step() {
             BackupStep::Begin => PointCommand::Begin { is_early: self.is_short_of_disks() },
             BackupStep::Complete => {
-                let point =
-                    point(&request.marks).ok_or_else(|| invalid("marks: must be those of a barrier"))?;
+                let point = point(&request.marks)
+                    .ok_or_else(|| Status::invalid("marks: must be those of a barrier"))?;
                 PointCommand::Complete { number, point }
             }
             BackupStep::Abort => PointCommand::Abort { number },
-            _ => return Err(invalid("step: must be begin, complete or abort")),
+            _ => return Err(Status::invalid("step: must be begin, complete or abort")),
         };
         let (reply, index) = root.propose(CommandKind::Backup(BackupCommand::Point(step))).await?;
         let point = if request.step() == BackupStep::Begin { index } else { number };

@@ -6,6 +6,7 @@
 
 use super::next_journal::NextJournal;
 use crate::MetaServer;
+use crate::groups::Leaders;
 use futures::future::join;
 use futures::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::env::{Address, sleep};
@@ -19,7 +20,7 @@ use mooseng_meta_raft::records::{GroupCheckpoint, encode_checkpoint, encode_fenc
 use mooseng_meta_state::State;
 use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusRequest};
 use mooseng_net::proto::recovery::{CheckReplicaReply, CheckReplicaRequest, Recovery, RecoveryClient};
-use mooseng_net::rpc::{Call, Code, Status};
+use mooseng_net::rpc::{Call, Status};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,14 +50,11 @@ impl Recovery for RecoveryService {
     }
 }
 
-impl MetaServer {
+impl Leaders {
     /// Refuses a server of another generation. Its groups, slot epochs and log indexes have another meaning.
     pub(crate) fn check_generation(&self, generation: u64) -> Result<(), Status> {
         if plant!("generations-hear-each-other", generation != self.known_groups.generation(), false) {
-            return Err(Status::new(
-                Code::Unavailable,
-                "the server is starting, or is of another generation",
-            ));
+            return Err(Status::unavailable("the server is starting, or is of another generation"));
         }
         Ok(())
     }
@@ -64,7 +62,7 @@ impl MetaServer {
 
 /// Discards this server's replicas when a member reports a later generation.
 pub(crate) async fn watch(server: Arc<MetaServer>, pause: Duration) {
-    let deadline = || server.env.clock().now() + pause;
+    let deadline = || server.now() + pause;
     let mut have_all_answered = false;
     loop {
         let root = server.copy_root().await;

@@ -2,10 +2,10 @@
 
 use super::images::{ImageReader, REPLACE_AFTER, SharedImage};
 use super::point_calls;
-use crate::MetaServer;
 use crate::barrier::{Barrier, Purpose};
 use crate::chunk_servers::addresses;
 use crate::fsck::SLICES_MAX;
+use crate::groups::Leaders;
 use futures::channel::oneshot;
 use mooseng_core::env::Body;
 use mooseng_core::id::GroupId;
@@ -28,12 +28,9 @@ use mooseng_net::rpc::{Call, Code, Status};
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 
-impl MetaServer {
+impl BackupService {
     pub(crate) async fn close_idle_images(&self, group: GroupId) {
-        let idle = self
-            .tables(group)
-            .images()
-            .expire(self.env.clock().now(), self.config.maintenance.image_idle_max);
+        let idle = self.tables(group).images().expire(self.now(), self.config.maintenance.image_idle_max);
         self.close_images(idle).await;
     }
 
@@ -74,7 +71,7 @@ pub(crate) fn report(state: &State, disks: &DiskPressure, now: WallTime) -> Back
 
 #[derive(Clone)]
 pub(crate) struct BackupService {
-    pub(crate) server: Arc<MetaServer>,
+    pub(crate) leaders: Arc<Leaders>,
 }
 
 /// Begins a backup, and returns its log index.
@@ -82,7 +79,7 @@ async fn begin(root: &FileServiceHandle) -> Result<u64, Status> {
     let why = "too many backups were left unfinished; run `mooseng backup --release`, and take a new one";
     match root.propose(CommandKind::Backup(BackupCommand::Begin)).await? {
         (Reply::Done, index) => Ok(index),
-        _ => Err(Status::new(Code::Invalid, why)),
+        _ => Err(Status::invalid(why)),
     }
 }
 
@@ -91,7 +88,7 @@ pub(crate) async fn pause(handle: &FileServiceHandle, backup: Option<u64>) -> Re
     handle.propose(CommandKind::Groups(GroupCommand::Barrier { backup })).await?;
     let (_, state) = handle.copy().await?;
     if backup.is_some_and(|backup| !state.is_held_by(backup)) {
-        return Err(Status::new(Code::Unavailable, "the pause has ended, or another backup has begun"));
+        return Err(Status::unavailable("the pause has ended, or another backup has begun"));
     }
     Ok(state)
 }
@@ -109,26 +106,29 @@ pub(crate) fn share(state: &State) -> GroupShare {
     }
 }
 
-impl MetaServer {
+impl BackupService {
     /// Runs the barrier in a task of its own, which goes on if the caller dies. One barrier runs at a time.
     async fn start_barrier(
-        self: &Arc<Self>,
+        &self,
         BarrierRequest { backup, image }: BarrierRequest,
     ) -> Result<BarrierReply, Status> {
         let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
         let busy = || Status::overloaded("another barrier is running");
-        let turn = self.barrier_turn.try_lock_owned().ok_or_else(busy)?;
+        let turn = self.tables(GroupId::ROOT).barrier_turn.try_lock_owned().ok_or_else(busy)?;
         // A slot's record takes the order of the numbers for that of the barriers. It would hold too much otherwise.
         if backup.is_some_and(|backup| root.held_backups().backups.last() > Some(&backup)) {
             let failure = "another backup or a restore point has begun meanwhile; try again".into();
             return Ok(BarrierReply { groups: Vec::new(), failure });
         }
         let groups = Vec::from_iter(root.ready_groups());
-        let server = self.clone();
+        let service = self.clone();
         let (sender, result) = oneshot::channel();
         self.env.spawn("barrier", async move {
-            let barrier =
-                Barrier { server: &server, groups: &groups, purpose: Purpose::Backup { backup, image } };
+            let barrier = Barrier {
+                leaders: &service.leaders,
+                groups: &groups,
+                purpose: Purpose::Backup { backup, image },
+            };
             let cut = barrier.run(BTreeSet::new()).await;
             drop(turn);
             let _ = sender.send(cut);
@@ -140,12 +140,12 @@ impl MetaServer {
     }
 
     /// With a `barrier`, it pauses the group first.
-    pub(crate) async fn open_image(
+    pub(crate) async fn open(
         &self,
         request: OpenImageRequest,
         barrier: Option<BarrierRequest>,
     ) -> Result<OpenImageReply, Status> {
-        let MetaServer { env, config, identity, .. } = self;
+        let Leaders { env, config, identity, .. } = &*self.leaders;
         let (group, _) = self.named_group(request.group)?;
         let (handle, view, state) = self.confirmed(group).await?;
         let tables = self.tables(group);
@@ -153,7 +153,7 @@ impl MetaServer {
         self.close_images(replaced).await;
         if tables.images().is_full(env.clock().now()) {
             // A barrier would retry `Overloaded` while the other groups pause.
-            return Err(Status::new(Code::Unavailable, "too many backups and checks are running"));
+            return Err(Status::unavailable("too many backups and checks are running"));
         }
         let state = match barrier {
             Some(BarrierRequest { backup, .. }) => pause(&handle, backup).await?,
@@ -206,21 +206,20 @@ fn is_metalogger(call: &Call) -> bool {
 impl Backup for BackupService {
     async fn open_image(&self, call: Call, request: OpenImageRequest) -> Result<OpenImageReply, Status> {
         check_hold(&call, request.hold)?;
-        self.server.open_image(request, None).await
+        self.open(request, None).await
     }
 
     async fn run_barrier(&self, call: Call, request: BarrierRequest) -> Result<BarrierReply, Status> {
         check_hold(&call, request.image != 0 && request.backup.is_some())?;
         if request.image == 0 && !is_metalogger(&call) {
-            return Err(Status::new(Code::Invalid, "image: name the number of an open image"));
+            return Err(Status::invalid("image: name the number of an open image"));
         }
-        self.server.start_barrier(request).await
+        self.start_barrier(request).await
     }
 
     async fn read_image(&self, _: Call, request: ReadImageRequest) -> Result<(ReadImageReply, Body), Status> {
-        let group =
-            if request.group == 0 { GroupId::ROOT } else { self.server.named_group(request.group)?.0 };
-        let (env, tables) = (&self.server.env, self.server.tables(group));
+        let group = if request.group == 0 { GroupId::ROOT } else { self.named_group(request.group)?.0 };
+        let (env, tables) = (&self.env, self.tables(group));
         let reader = tables.images().get(request.image, env.clock().now());
         let reader = reader.ok_or_else(|| Status::new(Code::NotHere, "image: not open on this server"))?;
         let read = move || {
@@ -232,7 +231,7 @@ impl Backup for BackupService {
             }
         };
         let Some((chunk, last)) = env.compute(CHUNK_BYTES, read).await else {
-            return Err(Status::new(Code::Invalid, "ordinal: must name the next chunk or the latest one"));
+            return Err(Status::invalid("ordinal: must name the next chunk or the latest one"));
         };
         if last {
             tables.images().finish(request.image);
@@ -253,19 +252,20 @@ impl Backup for BackupService {
             BackupStep::Release => BackupCommand::Release { index: (index != 0).then_some(index) },
             BackupStep::ConfirmGeneration => BackupCommand::ConfirmGeneration { generation: index },
             BackupStep::Unspecified | BackupStep::Begin => {
-                return Err(Status::new(Code::Invalid, "step: must be confirm, complete, abort or release"));
+                return Err(Status::invalid("step: must be confirm, complete, abort or release"));
             }
         };
-        let (reply, _) = self.server.group()?.propose(CommandKind::Backup(command)).await?;
+        let (reply, _) = self.group()?.propose(CommandKind::Backup(command)).await?;
         Ok(ChangeBackupReply { done: reply == Reply::Done })
     }
 
     async fn mark_point(&self, _: Call, request: MarkPointRequest) -> Result<PointMark, Status> {
-        self.server.mark_point(request).await
+        // This asks no quorum, so a quiescent group stays quiescent.
+        Ok(self.mark(&self.led_state(convert::group(request.group)).await?))
     }
 
     async fn change_point(&self, _: Call, request: ChangePointRequest) -> Result<ChangePointReply, Status> {
-        self.server.change_point(request).await
+        self.log_point(request).await
     }
 
     async fn locate_slices(
@@ -274,17 +274,17 @@ impl Backup for BackupService {
         request: LocateSlicesRequest,
     ) -> Result<LocateSlicesReply, Status> {
         if request.slices.len() > SLICES_MAX {
-            return Err(Status::new(Code::Invalid, format!("slices: at most {SLICES_MAX} at once")));
+            return Err(Status::invalid(format!("slices: at most {SLICES_MAX} at once")));
         }
-        let (group, _) = self.server.named_group(request.group)?;
+        let (group, _) = self.named_group(request.group)?;
         if group != GroupId::ROOT && !request.slices.is_empty() {
             // With an outdated address, a chunk server would seem not to answer.
-            self.server.follow_root(group).await?;
+            self.follow_root(group).await?;
         }
-        let (_, _, state) = self.server.confirmed(group).await?;
+        let (_, _, state) = self.confirmed(group).await?;
         let (mut reply, mut servers) = (LocateSlicesReply::default(), BTreeSet::new());
         reply.generation = state.generation();
-        reply.cluster = self.server.identity.cluster.0;
+        reply.cluster = self.identity.cluster.0;
         for raw in request.slices {
             let slice = convert::slice("slices", raw)?;
             if !state.owns_slot(slice.slot()) {
@@ -295,10 +295,8 @@ impl Backup for BackupService {
             reply.slices.push(convert::put_slice_info(&info));
             reply.held.extend(state.is_held(slice).then_some(raw));
         }
-        let now = self.server.env.clock().now();
-        for (bucket, listed) in
-            self.server.tables(group).with_registry(|registry| registry.buckets.listed(now))
-        {
+        let now = self.now();
+        for (bucket, listed) in self.tables(group).with_registry(|registry| registry.buckets.listed(now)) {
             reply.servers.extend(listed.choose(now.as_nanos(), |_| ()).map(|(process, address)| {
                 ServerAddress { server: bucket.0, address: address.to_string(), process: process.0 }
             }));

@@ -2,8 +2,7 @@
 //! addresses, racks, labels, modes and keys, orders to rebalance and the format level go into each group's log. Their heartbeats
 //! and reports of damage go into its leader's registry.
 
-use crate::MetaServer;
-use crate::groups::{CALL_TIMEOUT, FULL_QUEUE_PAUSE, Leader, Leadership, Question, question};
+use crate::groups::{CALL_TIMEOUT, FULL_QUEUE_PAUSE, Leader, Leaders, Leadership, Question, question};
 use mooseng_core::env::sleep;
 use mooseng_core::id::{GroupId, PartId, ServerId};
 use mooseng_core::level::Level;
@@ -206,16 +205,15 @@ fn request_of(state: &State, registry: &Registry, lists: &DiskLists) -> ListHear
     }
 }
 
-impl MetaServer {
+impl Leaders {
     pub(crate) async fn list_heartbeats(
         &self,
         request: ListHeartbeatsRequest,
     ) -> Result<ListHeartbeatsReply, Status> {
         let (_, view, root) = self.confirmed(GroupId::ROOT).await?;
         let tables = self.tables(GroupId::ROOT);
-        let mut reply = self.with_registry(|registry| {
-            describe(&root, registry, &mut tables.disks(), request, self.env.clock().now())
-        });
+        let mut reply = self
+            .with_registry(|registry| describe(&root, registry, &mut tables.disks(), request, self.now()));
         if !view.is_changing_voters {
             reply.members = view.answer.members.encode();
             let servers = root.servers_of(GroupId(request.group), &view.answer.members);
@@ -225,14 +223,14 @@ impl MetaServer {
     }
 
     async fn fetch_heartbeats(&self, request: ListHeartbeatsRequest) -> Option<ListHeartbeatsReply> {
-        let deadline = self.env.clock().now() + CALL_TIMEOUT;
+        let deadline = self.now() + CALL_TIMEOUT;
         let servers = loop {
             match self.list_heartbeats(request).await {
                 Ok(reply) => return Some(reply),
                 // All groups ask at the same time, so the same ones would fail again.
                 Err(status)
                     if status.code == Code::Overloaded
-                        && self.env.clock().now() < deadline
+                        && self.now() < deadline
                         && plant!("overloaded-root-group-not-asked-again", true, false) =>
                 {
                     sleep(&self.env, FULL_QUEUE_PAUSE).await;
@@ -265,7 +263,7 @@ impl MetaServer {
         let lists = tables.disks().lists.clone();
         let request = tables.with_registry(|registry| request_of(&state, registry, &lists));
         let root = self.fetch_heartbeats(request).await.filter(|root| root.generation == state.generation());
-        let root = root.ok_or_else(|| Status::new(Code::Unavailable, "the root group does not answer"))?;
+        let root = root.ok_or_else(|| Status::unavailable("the root group does not answer"))?;
         let lists = lists.updated(root.lists.as_ref());
         let lists = lists.map_err(|field| Status::new(Code::Internal, format!("{field}: malformed")))?;
         tables.disks().lists = lists.clone();
@@ -280,29 +278,28 @@ impl MetaServer {
         // First, because a rebalance must not begin without the free space.
         tables.with_registry(|registry| {
             if registry.term() == view.answer.term {
-                adopt(&state, registry, &root, &lists, self.env.clock().now());
+                adopt(&state, registry, &root, &lists, self.now());
             }
         });
         let updates = self.keyring().keys.updates_for(&state, root.key_changes);
         let keys = updates.iter().flatten().cloned().map(CommandKind::Keys);
         for command in [differences(&state, &root, &lists), keys.collect()].concat() {
             if !matches!(handle.propose(command).await, Ok((Reply::Done, _))) {
-                return Err(Status::new(Code::Unavailable, "the group has not logged its chunk servers yet"));
+                return Err(Status::unavailable("the group has not logged its chunk servers yet"));
             }
         }
         if updates.is_none() {
-            return Err(Status::new(Code::Unavailable, "this server does not have the newest keys yet"));
+            return Err(Status::unavailable("this server does not have the newest keys yet"));
         }
         Ok(())
     }
 }
 
-question!(10 => Follow);
+question!(10 => Follow -> ());
 
 /// Returns once the group has logged what `ListHeartbeats` returns now.
 impl Question for Follow {
     const LEADERSHIP: Leadership = Leadership::Informed;
-    type Answer = ();
 
     async fn answer(self, _: Leader<'_>) -> Result<Self::Answer, Status> {
         Ok(())

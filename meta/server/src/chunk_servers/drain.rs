@@ -1,9 +1,8 @@
 //! The `Drain` service: drains, maintains and retires chunk servers. The root group logs each order, and the call
 //! returns when the other groups have copied it.
 
-use crate::MetaServer;
 use crate::chunk_servers::Follow;
-use crate::groups::{Leader, Leadership, Proto, Question, SCAN_TIMEOUT, Share, question};
+use crate::groups::{Leader, Leaders, Leadership, Proto, Question, SCAN_TIMEOUT, Share, question};
 use crate::health::CheckStop;
 use crate::maintenance::{listed_parts, name};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -41,7 +40,7 @@ const INVENTORIES_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Clone)]
 pub(crate) struct DrainService {
-    pub(crate) server: Arc<MetaServer>,
+    pub(crate) leaders: Arc<Leaders>,
 }
 
 /// What the retirement of a chunk server may give up.
@@ -54,14 +53,11 @@ pub(crate) enum GivesUp {
 }
 
 fn unknown(server: ServerId) -> Status {
-    Status::new(
-        Code::Invalid,
-        format!("server: there is no chunk server {}; see `mooseng status -v`", server.0),
-    )
+    Status::invalid(format!("server: there is no chunk server {}; see `mooseng status -v`", server.0))
 }
 
 fn changed(server: ServerId) -> Status {
-    Status::new(Code::Unavailable, format!("{server} changed during the check; try again"))
+    Status::unavailable(format!("{server} changed during the check; try again"))
 }
 
 fn still_needed(ServerId(number): ServerId, why: StillNeeded) -> Status {
@@ -74,10 +70,10 @@ fn still_needed(ServerId(number): ServerId, why: StillNeeded) -> Status {
              up their data with --force"
         ),
     };
-    Status::new(Code::Invalid, line)
+    Status::invalid(line)
 }
 
-impl MetaServer {
+impl DrainService {
     /// Returns the change's index in the root group's log.
     pub(crate) async fn change_mode(&self, server: ServerId, change: ModeChange) -> Result<u64, Status> {
         let (reply, index) = self.group()?.propose(CommandKind::ServerMode { server, change }).await?;
@@ -86,7 +82,7 @@ impl MetaServer {
             Reply::Refused(Refusal::NotFound) => Err(unknown(server)),
             Reply::Refused(Refusal::Conflict) => Err(changed(server)),
             Reply::Refused(Refusal::NoSpace) => {
-                Err(Status::new(Code::Invalid, "server: the table of removed chunk servers is full"))
+                Err(Status::invalid("server: the table of removed chunk servers is full"))
             }
             other => Err(Status::new(Code::Internal, format!("unexpected result {other:?}"))),
         }
@@ -98,7 +94,7 @@ impl MetaServer {
         server: ServerId,
         gives_up: GivesUp,
     ) -> Result<(), Status> {
-        let state = self.current_state().await?;
+        let state = self.confirmed(GroupId::ROOT).await?.2;
         // This completes an earlier call, and names a silent group sooner than a check would.
         let followed = self.ask_all(Follow).await;
         if state.server_mode(server).is_retired {
@@ -110,14 +106,14 @@ impl MetaServer {
                  `mooseng cluster confirm` first",
                 server.0
             );
-            return Err(Status::new(Code::Invalid, why));
+            return Err(Status::invalid(why));
         }
         if state.chunk_server(server).is_none() {
             state.host_of(&Principal::chunk(server)).ok_or_else(|| unknown(server))?;
             // It may register at any time. After a restore, it may also hold parts.
             if gives_up != GivesUp::Data {
                 let why = format!("server: {} has never registered; start it, or use --force", server.0);
-                return Err(Status::new(Code::Invalid, why));
+                return Err(Status::invalid(why));
             }
         }
         if gives_up == GivesUp::Data {
@@ -140,7 +136,7 @@ impl MetaServer {
         let tables = self.tables(GroupId::ROOT);
         let _alone = tables.changing_modes.lock().await;
         let since = self.change_mode(server, ModeChange::Seal { since: 0 }).await?;
-        let state = self.current_state().await?;
+        let state = self.confirmed(GroupId::ROOT).await?.2;
         if state.server_mode(server).sealed != since {
             return Err(changed(server));
         }
@@ -164,7 +160,7 @@ impl MetaServer {
     /// Checks the server's slices in one group, a batch at a time. Returns how many parts it still has there.
     async fn check_retirement_in(&self, state: State, server: ServerId) -> Result<u64, Status> {
         let registry = self.tables(state.group()).with_registry(|registry| registry.clone());
-        let now = self.env.clock().now();
+        let now = self.now();
         let mut from = None;
         let mut after = None;
         loop {
@@ -182,7 +178,7 @@ impl MetaServer {
                      in time; try again, or wait until `mooseng status` shows that repair has finished",
                     server.0
                 );
-                return Err(Status::new(Code::Invalid, why));
+                return Err(Status::invalid(why));
             }
             after = slices.last().map(|info| PartId { slice: info.slice, index: u8::MAX });
             from = next;
@@ -211,10 +207,7 @@ impl MetaServer {
                 server: server.0,
             };
             let client = ChunkClient::new(self.channels.to_server(&address, record.process));
-            let reply = client
-                .inventory(&request, end.min(self.env.clock().now() + config.call_timeout))
-                .await
-                .ok()?;
+            let reply = client.inventory(&request, end.min(self.now() + config.call_timeout)).await.ok()?;
             let parts = listed_parts(state, &reply);
             let next = parts
                 .last()
@@ -239,33 +232,29 @@ impl MetaServer {
         }
         survivors.unconfirmed()
     }
-
-    async fn current_state(&self) -> Result<State, Status> {
-        Ok(self.confirmed(GroupId::ROOT).await?.2)
-    }
 }
 
 impl drain::Drain for DrainService {
     async fn set_drain(&self, _: Call, request: SetDrainRequest) -> Result<SetDrainReply, Status> {
         let server = ServerId(convert::count("server", request.server)?);
-        self.server.change_mode(server, ModeChange::Drain(convert::drain("mode", request.mode)?)).await?;
+        self.change_mode(server, ModeChange::Drain(convert::drain("mode", request.mode)?)).await?;
         Ok(SetDrainReply {})
     }
 
     async fn set_labels(&self, _: Call, request: SetLabelsRequest) -> Result<SetLabelsReply, Status> {
         let server = ServerId(convert::count("server", request.server)?);
-        let invalid = |why: String| Status::new(Code::Invalid, format!("labels: {why}"));
+        let invalid = |why: String| Status::invalid(format!("labels: {why}"));
         let labels = request.labels.parse::<Labels>().map_err(|error| invalid(error.to_string()))?;
         if let Some(label) = labels.iter().find(|label| label.is_automatic()) {
             return Err(invalid(format!(
                 "`{label}` follows the kind of a disk; set `kind` in its settings, or choose another label"
             )));
         }
-        let (_, root) = self.server.confirmed_state().await?;
+        let (_, root) = self.confirmed_state().await?;
         if let Some(label) = labels.iter().find(|label| root.has_bucket(*label)) {
             return Err(invalid(format!("`{label}` is the label of a bucket; choose another")));
         }
-        self.server.change_mode(server, ModeChange::Label(labels)).await?;
+        self.change_mode(server, ModeChange::Label(labels)).await?;
         Ok(SetLabelsReply {})
     }
 
@@ -277,20 +266,17 @@ impl drain::Drain for DrainService {
         let (server, duration_ms) =
             (ServerId(convert::count("server", request.server)?), request.duration_ms);
         if duration_ms > MAINTENANCE_MS_MAX {
-            return Err(Status::new(
-                Code::Invalid,
-                "duration: at most 30d; drain a server that is away for longer",
-            ));
+            return Err(Status::invalid("duration: at most 30d; drain a server that is away for longer"));
         }
-        self.server.change_mode(server, ModeChange::Maintain { duration_ms }).await?;
+        self.change_mode(server, ModeChange::Maintain { duration_ms }).await?;
         Ok(SetMaintenanceReply {})
     }
 
     async fn check_stop(&self, _: Call, request: CheckStopRequest) -> Result<CheckStopReply, Status> {
-        let root = Leader::confirmed(&self.server, GroupId::ROOT).await?;
+        let root = Leader::confirmed(&self.leaders, GroupId::ROOT).await?;
         let question = || CheckStop { request: Proto(request.clone()) };
         let mut classes = root.ask(root.group, question()).await?.value;
-        classes.extend(self.server.ask_shares(&root.state, question()).await?.into_iter().flatten());
+        classes.extend(self.ask_shares(&root.state, question()).await?.into_iter().flatten());
         Ok(CheckStopReply { classes: classes.into_iter().collect() })
     }
 
@@ -301,15 +287,15 @@ impl drain::Drain for DrainService {
     ) -> Result<RetireChunkServerReply, Status> {
         let server = ServerId(convert::count("server", request.server)?);
         let gives_up = if request.force { GivesUp::Data } else { GivesUp::Redundancy };
-        self.server.retire_chunk_server(server, gives_up).await?;
+        self.retire_chunk_server(server, gives_up).await?;
         Ok(RetireChunkServerReply {})
     }
 
     async fn find_damage(&self, _: Call, request: FindDamageRequest) -> Result<FindDamageReply, Status> {
         if request.slices.len() > DAMAGE_SLICES_MAX {
-            return Err(Status::new(Code::Invalid, format!("slices: at most {DAMAGE_SLICES_MAX} at once")));
+            return Err(Status::invalid(format!("slices: at most {DAMAGE_SLICES_MAX} at once")));
         }
-        let root = Leader::confirmed(&self.server, GroupId::ROOT).await?;
+        let root = Leader::confirmed(&self.leaders, GroupId::ROOT).await?;
         let slices = request.slices.iter().map(|raw| convert::slice("slices", *raw));
         let slices = slices.collect::<Result<Vec<_>, _>>()?;
         let owners =
@@ -322,28 +308,27 @@ impl drain::Drain for DrainService {
     }
 }
 
-question!(11 => CheckRetirement { disk: ServerId });
+question!(11 => CheckRetirement { disk: ServerId } -> Share<u64>);
 
 /// Fails as invalid if the group still needs the disk. Otherwise counts the parts on it.
 impl Question for CheckRetirement {
     const TIMEOUT: Duration = SCAN_TIMEOUT;
     const LEADERSHIP: Leadership = Leadership::Informed;
-    type Answer = Share<u64>;
 
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
-        Ok(leader.share(leader.server.check_retirement_in(leader.state.clone(), self.disk).await?))
+        let drains = DrainService { leaders: leader.leaders.clone() };
+        Ok(leader.share(drains.check_retirement_in(leader.state.clone(), self.disk).await?))
     }
 }
 
-question!(12 => FindDamage { slices: Vec<SliceId> });
+question!(12 => FindDamage { slices: Vec<SliceId> } -> Proto<FindDamageReply>);
 
 /// The parts of these slices that the leader knows to be damaged.
 impl Question for FindDamage {
     const LEADERSHIP: Leadership = Leadership::Informed;
-    type Answer = Proto<FindDamageReply>;
 
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
-        let tables = leader.server.tables(leader.group);
+        let tables = leader.leaders.tables(leader.group);
         let mut parts = Vec::new();
         for info in self.slices.into_iter().filter_map(|slice| leader.state.slice(slice)) {
             for (index, server) in (0..).zip(info.parts) {

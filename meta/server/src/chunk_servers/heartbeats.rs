@@ -22,7 +22,7 @@ use mooseng_net::proto::cluster::{
     RegisterChunkServerReply, RegisterChunkServerRequest,
 };
 use mooseng_net::proto::exports::ServerKeys;
-use mooseng_net::rpc::{Code, Status};
+use mooseng_net::rpc::Status;
 
 impl MetaServer {
     pub(crate) async fn register_chunk_server(
@@ -31,10 +31,7 @@ impl MetaServer {
     ) -> Result<RegisterChunkServerReply, Status> {
         let server = ServerId(convert::count("server", request.server)?);
         if server.is_bucket() {
-            return Err(Status::new(
-                Code::Invalid,
-                "server: such numbers are for buckets; choose one below 2^52",
-            ));
+            return Err(Status::invalid("server: such numbers are for buckets; choose one below 2^52"));
         }
         let RegisterChunkServerRequest {
             ref address, ref rack, total, free, incarnation, disk, levels, ..
@@ -42,7 +39,7 @@ impl MetaServer {
         if address.is_empty() || address.len().max(rack.len()) > LOCATION_BYTES_MAX {
             let why =
                 format!("address, rack: at most {LOCATION_BYTES_MAX} bytes each; the address is required");
-            return Err(Status::new(Code::Invalid, why));
+            return Err(Status::invalid(why));
         }
         let (handle, view, state) = self.leading().await?;
         if state.server_mode(server).is_retired {
@@ -50,7 +47,7 @@ impl MetaServer {
             let why = format!(
                 "server: {server} was removed; to use its disk again, empty it and choose a new number"
             );
-            return Err(Status::new(Code::Invalid, why));
+            return Err(Status::invalid(why));
         }
         check_generation(&state, request.generation)?;
         let (term, level) = (view.answer.term, state.level().get().into());
@@ -59,9 +56,9 @@ impl MetaServer {
         }
         self.log_disk(&handle, &state, &request).await?;
         if state.data_path(&Principal::chunk(server)) != request.path {
-            self.record_path(Principal::chunk(server), request.path).await?;
+            self.hosts.record_path(Principal::chunk(server), request.path).await?;
         }
-        let now = self.env.clock().now();
+        let now = self.now();
         let heartbeat = self.with_registry(|registry| {
             registry.record_heartbeat(server, incarnation, ServerSpace { total, free, disk }, now);
             registry.config().heartbeat
@@ -89,10 +86,10 @@ impl MetaServer {
                 "server: disk {} does not belong to chunk {process}; add an empty one with `mooseng node add-disk`",
                 server.0
             );
-            return Err(Status::new(Code::Invalid, why));
+            return Err(Status::invalid(why));
         }
         let known = state.chunk_server(server);
-        let now = self.env.clock().now();
+        let now = self.now();
         if let Some(other) = known.filter(|known| known.process == process && *known.address != **address)
             && self.with_registry(|registry| registry.is_taken(server, request.incarnation, now))
         {
@@ -101,12 +98,12 @@ impl MetaServer {
                 "server: {server} is already running at {}; choose another server number",
                 other.address
             );
-            return Err(Status::new(Code::Invalid, why));
+            return Err(Status::invalid(why));
         }
         let target = Address::new(address.as_str());
         let is_new = known.is_none_or(|known| known.process != process || *known.address != **address);
         if is_wildcard(&target) || (is_new && state.authority().is_some()) {
-            self.connect_back(process, Some(server), &target).await?;
+            self.hosts.connect_back(process, Some(server), &target).await?;
         }
         if is_new || known.is_some_and(|known| *known.rack != **rack || known.kind != kind) {
             let command = CommandKind::RegisterServer {
@@ -117,7 +114,7 @@ impl MetaServer {
                 rack: rack.as_str().into(),
             };
             if let (Reply::Refused(refusal), _) = handle.propose(command).await? {
-                return Err(Status::new(Code::Invalid, format!("registration refused: {refusal}")));
+                return Err(Status::invalid(format!("registration refused: {refusal}")));
             }
         }
         Ok(())
@@ -129,7 +126,7 @@ impl MetaServer {
     ) -> Result<ChunkHeartbeatReply, Status> {
         let process = ServerId(request.process);
         if request.disks.len() > DISKS_MAX {
-            return Err(Status::new(Code::Invalid, format!("disks: more than {DISKS_MAX}")));
+            return Err(Status::invalid(format!("disks: more than {DISKS_MAX}")));
         }
         let damaged = request.disks.iter().map(damaged_parts).collect::<Result<Vec<_>, _>>()?;
         if let Some(list) = &request.earlier_revocations {
@@ -137,7 +134,7 @@ impl MetaServer {
         }
         let (handle, view, state) = self.leading().await?;
         check_generation(&state, request.generation)?;
-        let now = self.env.clock().now();
+        let now = self.now();
         let mut known = Vec::new();
         let heartbeat = self.with_registry(|registry| {
             for (report, damaged) in request.disks.iter().zip(damaged) {
@@ -177,10 +174,10 @@ impl MetaServer {
 /// Validates a report, and returns the parts that it names.
 fn damaged_parts(report: &DiskReport) -> Result<Vec<PartId>, Status> {
     if report.damaged.len() > DAMAGED_MAX {
-        return Err(Status::new(Code::Invalid, format!("damaged: more than {DAMAGED_MAX} parts")));
+        return Err(Status::invalid(format!("damaged: more than {DAMAGED_MAX} parts")));
     }
     if convert::required("condition", report.condition.as_ref())?.fault.len() > FAULT_BYTES_MAX {
-        return Err(Status::new(Code::Invalid, format!("fault: more than {FAULT_BYTES_MAX} bytes")));
+        return Err(Status::invalid(format!("fault: more than {FAULT_BYTES_MAX} bytes")));
     }
     let mut damaged = Vec::with_capacity(report.damaged.len());
     for part in &report.damaged {
@@ -250,5 +247,5 @@ fn check_generation(state: &State, followed: u64) -> Result<(), Status> {
         return Ok(());
     }
     probe!("a replaced group refuses a chunk server");
-    Err(Status::new(Code::Unavailable, crate::namespace::REPLACED))
+    Err(Status::unavailable(crate::namespace::REPLACED))
 }

@@ -8,6 +8,7 @@ pub(crate) use across_groups::Follow;
 pub(crate) use drain::{CheckRetirement, FindDamage};
 
 use crate::MetaServer;
+use crate::groups::Leaders;
 
 use super::exports::{no_export, requester};
 use mooseng_core::env::Body;
@@ -32,7 +33,7 @@ use mooseng_net::proto::cluster::{
 use mooseng_net::rpc::{Call, Status};
 use std::sync::PoisonError;
 
-impl MetaServer {
+impl Leaders {
     /// Returns the root group's state if this server leads it. Only that leader receives heartbeats.
     pub(super) async fn leading(&self) -> Result<(FileServiceHandle, GroupView, State), Status> {
         self.leading_group(GroupId::ROOT, self.group()?).await
@@ -59,7 +60,7 @@ impl MetaServer {
             return Err(self.redirect(&view));
         }
         self.tables(group).with_registry(|registry| {
-            registry.lead_group(group, view.answer.term, self.env.clock().now());
+            registry.lead_group(group, view.answer.term, self.now());
             registry.observe_classes(&state);
         });
         Ok((handle, view, state))
@@ -68,11 +69,13 @@ impl MetaServer {
     /// The reply of a replica that does not lead.
     pub(super) fn redirect(&self, view: &GroupView) -> Status {
         // A replica without a vote never gives up on its leader. Its redirects would keep callers from the new one.
-        let now = self.env.clock().now();
+        let now = self.now();
         let leader = view.leader.clone().filter(|(leader, _)| view.silence(*leader, now).is_none());
         Status::not_leader(leader.and_then(|(_, address)| address))
     }
+}
 
+impl MetaServer {
     pub(super) async fn chunk_servers(
         &self,
         call: &Call,
@@ -83,7 +86,7 @@ impl MetaServer {
         if principal.role() == Role::Mount && state.export(PrincipalId::of(principal)).is_none() {
             return Err(no_export(call));
         }
-        let now = self.env.clock().now();
+        let now = self.now();
         let tables = self.tables(GroupId::ROOT);
         let (servers, mut lists, mut pools) = tables.with_registry(|registry| {
             let mut disks = tables.disks();
@@ -142,7 +145,7 @@ impl MetaServer {
         request: NextJobRequest,
     ) -> Result<(NextJobReply, Body), Status> {
         let ((group, handle), session) = (self.named_group(request.group)?, SessionId(request.session));
-        let handle = self.with_session((group, handle), session).await?;
+        let handle = self.sessions.with_session((group, handle), session).await?;
         let (_, view, state) = self.leading_group(group, handle).await?;
         let requester = requester(call, None)?;
         let is_registered = call.claims()?.principal.server().is_some_and(|server| state.has_disks(server));
@@ -157,7 +160,7 @@ impl MetaServer {
         }
         let usage = state.usage();
         let (planner, term) = (self.tables(group).planner.clone(), view.answer.term);
-        let (now, wall) = (self.env.clock().now(), self.env.clock().wall());
+        let (now, wall) = (self.now(), self.wall());
         // Mounts that write behind fill the rest of the inline budget within a worker's usual pause.
         let is_urgent =
             state.has_delegations() && state.inline_memory() > self.config.compaction.inline_bytes_urgent;
@@ -175,7 +178,7 @@ impl MetaServer {
         let scan_bytes = self.config.compaction.scan_max * EXTENT_BYTES as usize;
         let (mut job, scanning, awaited) = self.env.compute(scan_bytes, plan).await;
         if let Some(CompactionJob { number, extents, slices, .. }) = &mut job
-            && self.locate(extents, extents.len(), slices).await.is_err()
+            && self.locations.locate(extents, extents.len(), slices).await.is_err()
         {
             // Other jobs must not wait for a silent lender.
             self.tables(group).planner.lock().unwrap_or_else(PoisonError::into_inner).finished(*number);
@@ -184,7 +187,7 @@ impl MetaServer {
         job = job.and_then(|job| {
             self.tables(group).planner.lock().unwrap_or_else(PoisonError::into_inner).omit_erased(job)
         });
-        if let Some(locked) = job.take_if(|job| self.open_job(&state_copy, job).is_err()) {
+        if let Some(locked) = job.take_if(|job| self.keys.open_job(&state_copy, job).is_err()) {
             self.tables(group).planner.lock().unwrap_or_else(PoisonError::into_inner).finished(locked.number);
         }
         // A worker's new slices must be as redundant as the old ones. Lost parts do not count.
@@ -203,7 +206,7 @@ impl MetaServer {
     /// Returns the other groups that a worker should ask. Only the root group names some, and the others report to it.
     fn direct_worker(&self, group: GroupId, worker: SessionId, has_backlog: bool) -> Vec<u64> {
         let tables = self.tables(group);
-        let now = self.env.clock().now();
+        let now = self.now();
         if group != GroupId::ROOT {
             if has_backlog {
                 tables.with_progress(|progress| progress.backlog_until = now + BACKLOG_LIFETIME);

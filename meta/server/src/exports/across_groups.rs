@@ -2,9 +2,7 @@
 //!
 //! A group gets its copy of an export when it registers a session of it.
 
-use crate::MetaServer;
-use crate::groups::stay;
-use crate::groups::{Leader, Question, question};
+use crate::groups::{Leader, Leaders, Question, question, stay};
 use futures::future::try_join_all;
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::delegation::BATCH_DIRECTORIES_MAX;
@@ -17,9 +15,9 @@ use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, GroupCommand};
 use mooseng_meta_state::exports::reach::{Climb, ClimbEnd, REACH_LIFETIME, ReachCache, Undecided};
 use mooseng_meta_state::exports::residence::{MoveTime, Residence};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mooseng_net::rpc::Status;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Max attempts at one request, and max questions for one climb.
@@ -34,34 +32,28 @@ fn changing() -> Status {
     Status::overloaded("a directory on the path is being moved")
 }
 
-question!(20 => ClimbToRoot { export: Export, directory: InodeId });
+question!(20 => ClimbToRoot { export: Export, directory: InodeId } -> Climb);
 
 /// How far does the way from a directory to the root of an export lead in this group?
 impl Question for ClimbToRoot {
-    type Answer = Climb;
-
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         Ok(Climb::through(&leader.state, &self.export, self.directory))
     }
 }
 
-question!(21 => FindResidence { export: Export, residence: Residence });
+question!(21 => FindResidence { export: Export, residence: Residence } -> Residence);
 
 /// Continues a [`Residence`] as far as this group can.
 impl Question for FindResidence {
-    type Answer = Residence;
-
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         Ok(self.residence.advance(&leader.state, &self.export))
     }
 }
 
-question!(22 => LookUp { directory: InodeId, name: Name });
+question!(22 => LookUp { directory: InodeId, name: Name } -> Option<InodeId>);
 
 /// The inode of a name, if that exists.
 impl Question for LookUp {
-    type Answer = Option<InodeId>;
-
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         self.find_in(&leader.state)
     }
@@ -76,12 +68,10 @@ impl LookUp {
     }
 }
 
-question!(23 => RevokeExport { id: PrincipalId, map_index: u64 });
+question!(23 => RevokeExport { id: PrincipalId, map_index: u64 } -> bool);
 
 /// The root group has revoked the export by `map_index`. Does this group still have a session of it?
 impl Question for RevokeExport {
-    type Answer = bool;
-
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         leader.refuse_root()?;
         let Self { id, map_index } = self;
@@ -94,7 +84,14 @@ impl Question for RevokeExport {
     }
 }
 
-impl MetaServer {
+/// Finds out what an export reaches in other groups.
+#[derive(Clone)]
+pub(crate) struct Reach {
+    pub(crate) leaders: Arc<Leaders>,
+    pub(crate) reach_cache: Arc<Mutex<ReachCache>>,
+}
+
+impl Reach {
     fn reach_cache(&self) -> MutexGuard<'_, ReachCache> {
         self.reach_cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -109,7 +106,7 @@ impl MetaServer {
         let Some(requester) = requester.filter(|requester| !requester.is_worker) else {
             return send(request).await;
         };
-        let now = self.env.clock().now();
+        let now = self.now();
         requester.verdicts().remembered = Some(self.reach_cache().of(requester.id, now));
         requester.verdicts().until = Some(now + REACH_LIFETIME);
         for attempts_left in (0..ATTEMPTS_MAX).rev() {
@@ -139,13 +136,13 @@ impl MetaServer {
                 let verdict = self.climb_from(&export, directory, owner).await?;
                 let mut verdicts = requester.verdicts();
                 verdicts.found.push((directory, verdict));
-                verdicts.until.get_or_insert(self.env.clock().now() + REACH_LIFETIME);
+                verdicts.until.get_or_insert(self.now() + REACH_LIFETIME);
             }
             (Undecided::Residence(directory), Some(export)) => {
                 let since = Box::pin(self.finish_residence(&export, Residence::of(directory))).await?;
                 let mut verdicts = requester.verdicts();
                 verdicts.residences.insert(directory, since);
-                verdicts.until.get_or_insert(self.env.clock().now() + REACH_LIFETIME);
+                verdicts.until.get_or_insert(self.now() + REACH_LIFETIME);
             }
             _ => sleep(&self.env, PAUSE).await,
         }
@@ -159,14 +156,14 @@ impl MetaServer {
         mut residence: Residence,
     ) -> Result<MoveTime, Status> {
         let principal = PrincipalId::of(&export.principal);
-        let known = self.reach_cache().of(principal, self.env.clock().now());
+        let known = self.reach_cache().of(principal, self.now());
         if let Some(since) = self.reach_cache().residence(principal, residence.directory) {
             return Ok(since);
         }
         let mut waits = 0;
         for _ in 0..QUESTIONS_MAX {
             let Some(at) = residence.at else { break };
-            let group = self.known_groups.slots().table.owner(at.slot());
+            let group = self.owner_of(at.slot());
             let next =
                 self.ask(group, FindResidence { export: export.clone(), residence }).await.map_err(stay)?;
             if next == residence {
@@ -190,7 +187,7 @@ impl MetaServer {
         mut group: GroupId,
     ) -> Result<Result<(), Refusal>, Status> {
         let principal = PrincipalId::of(&export.principal);
-        let known = self.reach_cache().of(principal, self.env.clock().now());
+        let known = self.reach_cache().of(principal, self.now());
         let (mut passed, mut is_closed, mut waits) = (Vec::new(), false, 0);
         while !known.contains(at) {
             let climb =
@@ -222,7 +219,9 @@ impl MetaServer {
         self.reach_cache().add(principal, &known, passed);
         Ok(Ok(()))
     }
+}
 
+impl Leaders {
     /// Looks up a name in the root group's state, or in the group that owns the directory.
     pub(crate) async fn look_up(
         &self,

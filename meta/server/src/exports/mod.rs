@@ -2,14 +2,14 @@
 
 pub(crate) mod across_groups;
 
-pub(crate) use across_groups::{ClimbToRoot, FindResidence, LookUp, RevokeExport};
+pub(crate) use across_groups::{ClimbToRoot, FindResidence, LookUp, Reach, RevokeExport};
 
 use crate::MetaServer;
 use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_core::capability::{Key, PartAccess, PartRight, PrincipalId};
 use mooseng_core::export::{Export, ExportRule, PATH_BYTES_MAX};
-use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId, SessionId};
+use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::namespace::{Name, Refusal};
 use mooseng_core::random::Rng;
@@ -83,7 +83,7 @@ impl MetaServer {
 
     fn rotate_keys_if_due(&self, handle: &FileServiceHandle, state: &State) {
         let Some(length) = self.config.key_epoch else { return };
-        let (epoch, now) = (state.keys().map_or(0, |keys| keys.epoch), self.env.clock().now());
+        let (epoch, now) = (state.keys().map_or(0, |keys| keys.epoch), self.now());
         let mut rotation = self.rotation.lock().unwrap_or_else(PoisonError::into_inner);
         if epoch > rotation.epoch {
             *rotation = Rotation { epoch, due: now + length };
@@ -99,43 +99,36 @@ impl MetaServer {
     }
 
     fn random_key(&self) -> Key {
-        Key::draw(&mut *self.rng.lock().unwrap_or_else(PoisonError::into_inner))
+        self.hosts.with_rng(Key::draw)
     }
 }
 
 impl ExportsService {
-    /// The state, with every change that was acknowledged before this call.
-    async fn current(&self) -> Result<State, Status> {
-        self.server.group()?.read(SessionId(0), ReadRequest::KeepAlive).await?;
-        Ok(self.server.leading().await?.2)
-    }
-
     async fn propose(&self, command: ExportCommand) -> Result<Reply, Status> {
         Ok(self.server.group()?.propose(CommandKind::Export(command)).await?.0)
     }
 
     fn draw_principal(&self, name: &str) -> Result<Principal, Status> {
-        Principal::new(Role::Mount, name).map_err(|error| invalid(error.to_string()))?;
+        Principal::new(Role::Mount, name).map_err(|error| Status::invalid(error.to_string()))?;
         if name.len() > NAME_BYTES_MAX {
-            return Err(invalid(format!("name: use at most {NAME_BYTES_MAX} characters")));
+            return Err(Status::invalid(format!("name: use at most {NAME_BYTES_MAX} characters")));
         }
         let env = &self.server.env;
         let suffix = env.rng("export", env.clock().now().as_nanos()).word() as u32;
         Principal::new(Role::Mount, &format!("{name}.{suffix:08x}"))
-            .map_err(|error| invalid(error.to_string()))
+            .map_err(|error| Status::invalid(error.to_string()))
     }
-}
-
-fn invalid(line: String) -> Status {
-    Status::new(Code::Invalid, line)
 }
 
 /// Finds the directory at an absolute path.
 async fn resolve(server: &MetaServer, state: &State, path: &Bytes) -> Result<InodeId, Status> {
     if !path.starts_with(b"/") || path.len() > PATH_BYTES_MAX {
-        return Err(invalid(format!("path: must start with / and have at most {PATH_BYTES_MAX} bytes")));
+        return Err(Status::invalid(format!(
+            "path: must start with / and have at most {PATH_BYTES_MAX} bytes"
+        )));
     }
-    let refused = |refusal: Refusal| invalid(format!("path: {refusal}; name a directory of the cluster"));
+    let refused =
+        |refusal: Refusal| Status::invalid(format!("path: {refusal}; name a directory of the cluster"));
     let mut at = InodeId::ROOT;
     for name in Vec::from_iter(path.split(|byte| *byte == b'/').filter(|name| !name.is_empty())) {
         let found = server.look_up(state, at, &Name::new(name.to_vec()).map_err(refused)?).await?;
@@ -166,7 +159,7 @@ async fn status(server: &MetaServer, state: &State, record: &ExportRecord) -> Ex
     let export = &record.export;
     let removed = match state.owner_of(export.root) {
         GroupId::ROOT => state.attr(export.root).is_none(),
-        owner => matches!(server.climb_from(export, export.root, owner).await, Ok(Err(Refusal::Stale))),
+        owner => matches!(server.reach.climb_from(export, export.root, owner).await, Ok(Err(Refusal::Stale))),
     };
     let sessions = state.sessions_of(PrincipalId::of(&export.principal)).count() as u64;
     ExportStatus { export: Some(export.into()), sessions, revoked: record.revoked.is_some(), removed }
@@ -179,19 +172,19 @@ impl Exports for ExportsService {
         let broker = convert::broker("broker", &broker)?;
         let rule = ExportRule::try_from(convert::required("rule", rule)?)?;
         let principal = self.draw_principal(&name)?;
-        let state = self.current().await?;
+        let state = self.server.confirmed_state().await?.1;
         let root = resolve(&self.server, &state, &path).await?;
         if let Some(broker) = &broker
             && !state.has_broker(broker)
         {
-            return Err(invalid(format!(
+            return Err(Status::invalid(format!(
                 "broker: is unknown or revoked; run `mooseng credential token {broker}`"
             )));
         }
         let wanted = Export { principal, root, path, rule, classes, broker };
         if let Some(export) = state.export_named(&name) {
             if *export != (Export { principal: export.principal.clone(), ..wanted }) {
-                return Err(invalid(format!("name: {name} has another export; revoke it first")));
+                return Err(Status::invalid(format!("name: {name} has another export; revoke it first")));
             }
             return Ok(GrantExportReply { export: Some(export.into()) });
         }
@@ -200,15 +193,15 @@ impl Exports for ExportsService {
         }
         match self.propose(ExportCommand::Grant(wanted.clone())).await? {
             Reply::Done => Ok(GrantExportReply { export: Some((&wanted).into()) }),
-            Reply::Refused(Refusal::NoSpace) => Err(invalid(format!(
+            Reply::Refused(Refusal::NoSpace) => Err(Status::invalid(format!(
                 "the cluster has {EXPORTS_MAX} exports; revoke some, and wait 20 minutes"
             ))),
-            _ => Err(Status::new(Code::Unavailable, "the name or the directory has changed meanwhile")),
+            _ => Err(Status::unavailable("the name or the directory has changed meanwhile")),
         }
     }
 
     async fn list_exports(&self, _: Call, request: ListExportsRequest) -> Result<ListExportsReply, Status> {
-        let state = self.current().await?;
+        let state = self.server.confirmed_state().await?.1;
         let records = page(&state, &request.after, |_| true);
         let statuses = Vec::from_iter(records.into_iter().map(|record| status(&self.server, &state, record)));
         Ok(ListExportsReply { exports: join_all(statuses).await })
@@ -220,7 +213,7 @@ impl Exports for ExportsService {
         request: ListExportsRequest,
     ) -> Result<ListSecretsReply, Status> {
         let caller = &call.claims()?.principal;
-        let state = self.current().await?;
+        let state = self.server.confirmed_state().await?.1;
         let Some(keys) = state.keys() else { return Ok(ListSecretsReply::default()) };
         let may_see = |broker: &Principal| caller.role() == Role::Operator || broker == caller;
         let is_listed = |record: &ExportRecord| {
@@ -236,7 +229,7 @@ impl Exports for ExportsService {
 
     async fn check_root(&self, _: Call, request: CheckRootRequest) -> Result<CheckRootReply, Status> {
         let directory = convert::inode("directory", request.directory)?;
-        let state = self.current().await?;
+        let state = self.server.confirmed_state().await?.1;
         let catalog = state.catalog();
         let is_root = catalog.of_root(directory).next().is_some()
             || catalog.schedules().any(|(root, _)| root == directory)
@@ -253,7 +246,7 @@ impl Exports for ExportsService {
         request: RevokeExportRequest,
     ) -> Result<RevokeExportReply, Status> {
         let principal = convert::mount_principal("principal", &request.principal)?;
-        let (id, state) = (PrincipalId::of(&principal), self.current().await?);
+        let (id, state) = (PrincipalId::of(&principal), self.server.confirmed_state().await?.1);
         let (mut map_index, mut sessions) = (state.applied(), state.sessions_of(id).count() as u64);
         if state.exports.get(&id).is_some_and(|record| record.revoked.is_none()) {
             map_index =
@@ -277,7 +270,7 @@ impl Exports for ExportsService {
         let right = if request.write { PartRight::Write } else { PartRight::Read };
         let read = ReadRequest::Capability { slice, right };
         let group = self.server.named_group(request.group)?;
-        let group = self.server.with_session(group, session).await?;
+        let group = self.server.sessions.with_session(group, session).await?;
         match crate::namespace::read_at(group, session, read, Some(requester.clone())).await?.0 {
             ReadReply::Outcome(Ok(_), ..) => {
                 let (capability, proofs) =
@@ -285,7 +278,7 @@ impl Exports for ExportsService {
                 Ok(GetCapabilityReply { capability: Some(capability), proofs })
             }
             ReadReply::Outcome(Err(_), ..) => Ok(GetCapabilityReply::default()),
-            _ => Err(self.server.refuse_session(session).await),
+            _ => Err(self.server.sessions.refuse_session(session).await),
         }
     }
 }

@@ -12,12 +12,12 @@ pub(crate) use hosting::{first_start, host_all};
 pub(crate) use leadership::HandOver;
 pub(crate) use removal::Close;
 
-use crate::MetaServer;
 use crate::chunk_servers::Follow;
-use crate::upgrade::{Survey, group_survey};
+use crate::groups::Leaders;
+use crate::upgrade::{Survey, UpgradeService, group_survey};
 use futures::future::{Either, select};
 use mooseng_core::event::Event;
-use mooseng_core::id::{GroupId, ServerId};
+use mooseng_core::id::{GroupId, ServerId, SessionId};
 use mooseng_meta_raft::Members;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::{GROUPS_MAX, LayoutCommand, State};
@@ -27,16 +27,13 @@ use mooseng_net::proto::groups::{
     PlaceGroupRequest, RemoveGroupReply, RemoveGroupRequest,
 };
 use mooseng_net::proto::upgrade::GroupSurvey;
-use mooseng_net::rpc::{Call, Code, Status};
+use mooseng_net::rpc::{Call, Status};
+use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::Arc;
-
-fn invalid(why: impl Into<String>) -> Status {
-    Status::new(Code::Invalid, why.into())
-}
+use std::sync::{Arc, Mutex};
 
 fn no_such_group(group: GroupId) -> Status {
-    invalid(format!("group: there is no group {}; see `mooseng group ls`", group.0))
+    Status::invalid(format!("group: there is no group {}; see `mooseng group ls`", group.0))
 }
 
 /// How many groups a balancer moves at once.
@@ -44,7 +41,7 @@ fn steps_max(root: &State) -> usize {
     root.groups().count().div_ceil(16)
 }
 
-impl MetaServer {
+impl Leaders {
     /// The groups that are ready to take slots, in order.
     pub(crate) fn groups(&self) -> Vec<GroupId> {
         self.known_groups.ready().iter().copied().collect()
@@ -57,7 +54,9 @@ impl MetaServer {
             Either::Right((output, _)) => Some(output),
         }
     }
+}
 
+impl LayoutService {
     /// Creates a group unless it exists. Only the root group's leader can.
     pub(super) async fn add_group(&self, group: GroupId, nonce: u64) -> Result<AddGroupReply, Status> {
         let (_, _, state) = self.confirmed(GroupId::ROOT).await?;
@@ -67,12 +66,12 @@ impl MetaServer {
             return Ok(AddGroupReply { groups, ready, taken: !state.is_added_by(group, nonce) });
         }
         if group.0 > GROUPS_MAX {
-            return Err(invalid(format!(
+            return Err(Status::invalid(format!(
                 "group: the highest number is {GROUPS_MAX}; use a group that exists"
             )));
         }
         if group.0 > groups + 1 {
-            return Err(invalid(format!(
+            return Err(Status::invalid(format!(
                 "group: numbers are given in order; add group {} first",
                 groups + 1
             )));
@@ -86,12 +85,12 @@ impl MetaServer {
     async fn founders(&self) -> Result<Members, Status> {
         let (_, view, _) = self.leading().await?;
         if view.is_changing_voters {
-            return Err(Status::new(Code::Unavailable, "the voters are changing; try again"));
+            return Err(Status::unavailable("the voters are changing; try again"));
         }
         let mut founders = Vec::new();
         for (replica, member) in view.answer.members.iter().filter(|(_, member)| member.votes()) {
-            if view.silence(replica, self.env.clock().now()).is_some() {
-                return Err(invalid(format!(
+            if view.silence(replica, self.now()).is_some() {
+                return Err(Status::invalid(format!(
                     "metadata server {} does not answer; start or replace it",
                     member.server.0
                 )));
@@ -104,7 +103,7 @@ impl MetaServer {
     pub(crate) async fn commit_layout(&self, command: CommandKind) -> Result<(), Status> {
         match self.group()?.propose(command).await?.0 {
             Reply::Done => Ok(()),
-            _ => Err(Status::new(Code::Unavailable, "the cluster has changed meanwhile; try again")),
+            _ => Err(Status::unavailable("the cluster has changed meanwhile; try again")),
         }
     }
 
@@ -138,27 +137,32 @@ impl MetaServer {
 
 #[derive(Clone)]
 pub(crate) struct LayoutService {
-    pub(crate) server: Arc<MetaServer>,
+    pub(crate) leaders: Arc<Leaders>,
+    pub(crate) upgrade: UpgradeService,
+    /// Held from reading the placement of a group until its change is logged.
+    pub(crate) placing: Arc<futures::lock::Mutex<()>>,
+    /// How many closed groups each session has left.
+    pub(crate) groups_left: Arc<Mutex<BTreeMap<SessionId, u64>>>,
 }
 
 impl Layout for LayoutService {
     async fn add_group(&self, _: Call, request: AddGroupRequest) -> Result<AddGroupReply, Status> {
         let group = GroupId(convert::count("group", request.group)?);
-        Box::pin(self.server.add_group(group, request.nonce)).await
+        Box::pin(self.add_group(group, request.nonce)).await
     }
 
     async fn place_group(&self, _: Call, request: PlaceGroupRequest) -> Result<PlaceGroupReply, Status> {
         Ok(PlaceGroupReply {
-            done: Box::pin(self.server.place_group(GroupId(request.group), &request.servers)).await?,
+            done: Box::pin(self.place_group(GroupId(request.group), &request.servers)).await?,
         })
     }
 
     async fn remove_group(&self, _: Call, request: RemoveGroupRequest) -> Result<RemoveGroupReply, Status> {
-        Box::pin(self.server.remove_group(GroupId(request.group))).await
+        Box::pin(self.remove_group(GroupId(request.group))).await
     }
 
     async fn move_leader(&self, _: Call, request: MoveLeaderRequest) -> Result<MoveLeaderReply, Status> {
-        let leader = Box::pin(self.server.move_leader(GroupId(request.group), request.server)).await?;
+        let leader = Box::pin(self.move_leader(GroupId(request.group), request.server)).await?;
         Ok(MoveLeaderReply { leader })
     }
 }

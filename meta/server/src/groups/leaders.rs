@@ -1,17 +1,28 @@
-//! Operators call the root group's leader, and it asks the leaders of the other groups for their shares.
+//! [`Leaders`] finds the leader of a group, on this server or on another, and asks it questions.
 //!
 //! A question goes to all servers of a group at once. Only a leader with a quorum answers it.
 
 use super::questions::{Question, Share, answer, put_question, read_answer};
-use crate::MetaServer;
+use crate::MetaServerConfig;
+use crate::maintenance::MaintenanceProgress;
+use crate::replicas::ReplicaTable;
+use crate::snapshots::Failure;
+use crate::tables::LeaderTables;
 use futures::stream::{self, FuturesUnordered, StreamExt};
-use mooseng_core::id::GroupId;
+use mooseng_core::env::{Address, Env};
+use mooseng_core::id::{GroupId, ServerId, Slot};
+use mooseng_core::time::{Instant, WallTime};
+use mooseng_meta_maintenance::group_balance::SlotLoads;
+use mooseng_meta_maintenance::registry::Registry;
+use mooseng_meta_raft::quiescence::SharedPresence;
+use mooseng_meta_service::{FileServiceHandle, KnownGroups};
 use mooseng_meta_state::State;
 use mooseng_net::proto::groups::{GroupsClient, LeaderAnswer, LeaderQuestion};
-use mooseng_net::rpc::{CallError, Code, Status};
+use mooseng_net::rpc::{CallError, Channels, Code, Status};
 use mooseng_net::slot_map::listed_slots;
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use mooseng_storage::Identity;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 /// Max groups that are asked at once.
@@ -34,19 +45,51 @@ pub(crate) fn stay(status: Status) -> Status {
 
 fn silent(groups: &[GroupId]) -> Status {
     let names: Vec<String> = groups.iter().map(|group| format!("group {}", group.0)).collect();
-    Status::new(Code::Unavailable, format!("no answer from {}; see `mooseng status`", names.join(", ")))
+    Status::unavailable(format!("no answer from {}; see `mooseng status`", names.join(", ")))
 }
 
-impl MetaServer {
+/// What all subjects share: this server's replicas, what it keeps as their leader, and the way to the other leaders.
+pub(crate) struct Leaders {
+    pub(crate) env: Env,
+    pub(crate) config: MetaServerConfig,
+    pub(crate) identity: Identity,
+    pub(crate) channels: Channels,
+    pub(crate) replicas: ReplicaTable,
+    pub(crate) known_groups: Arc<KnownGroups>,
+    pub(crate) presence: SharedPresence,
+    /// The members of the root group.
+    pub(crate) addresses: Mutex<BTreeMap<ServerId, Address>>,
+    pub(crate) slot_loads: Mutex<SlotLoads>,
+    /// By the number of the group.
+    pub(crate) tables: Vec<OnceLock<Box<LeaderTables>>>,
+}
+
+impl Leaders {
+    pub(crate) fn now(&self) -> Instant {
+        self.env.clock().now()
+    }
+
+    pub(crate) fn wall(&self) -> WallTime {
+        self.env.clock().wall()
+    }
+
+    /// The group that has the slot, as far as this server knows.
+    pub(crate) fn owner_of(&self, slot: Slot) -> GroupId {
+        self.known_groups.slots().table.owner(slot)
+    }
+
+    fn put<Q: Question>(&self, question: &Q, group: GroupId) -> LeaderQuestion {
+        put_question(question, group, self.known_groups.generation())
+    }
+
     /// Asks the leader of a group. Fails with its refusal, or as unavailable.
     pub(crate) async fn ask<Q: Question>(&self, group: GroupId, question: Q) -> Result<Q::Answer, Status> {
-        let asked = put_question(&question, group, self.known_groups.generation());
-        read_answer(&self.send_question(&asked, Q::TIMEOUT).await?)
+        read_answer(&self.send_question(&self.put(&question, group), Q::TIMEOUT).await?)
     }
 
     async fn send_question(&self, asked: &LeaderQuestion, timeout: Duration) -> Result<LeaderAnswer, Status> {
         let group = GroupId(asked.group);
-        let deadline = self.env.clock().now() + timeout;
+        let deadline = self.now() + timeout;
         let call = |client: GroupsClient, deadline| async move { client.ask_leader(asked, deadline).await };
         let mut calls = FuturesUnordered::new();
         let reported = self.leader_of(group).and_then(|_| self.reported_servers(group));
@@ -63,18 +106,19 @@ impl MetaServer {
         Err(silent(&[group]))
     }
 
-    /// Like [`Self::ask`], but sends nothing if this server leads the group.
+    /// Like [`Self::ask`], but sends nothing if this server leads the group. The inner result is that of a leader.
     pub(crate) async fn ask_here_first<Q: Question>(
         self: &Arc<Self>,
         group: GroupId,
         question: &Q,
         timeout: Duration,
-    ) -> Result<Q::Answer, Status> {
-        let asked = put_question(question, group, self.known_groups.generation());
-        match answer(self, &asked).await {
-            Ok(answer) => read_answer(&answer),
-            Err(_) => read_answer(&Box::pin(self.send_question(&asked, timeout)).await?),
-        }
+    ) -> Result<Result<Q::Answer, Failure>, Status> {
+        let asked = self.put(question, group);
+        let reply = match answer(self, &asked).await {
+            Ok(reply) => reply,
+            Err(_) => Box::pin(self.send_question(&asked, timeout)).await?,
+        };
+        if reply.has_failed { read_answer(&reply).map(Err) } else { read_answer(&reply).map(Ok) }
     }
 
     /// Asks the leaders of all groups other than the root.
@@ -82,9 +126,7 @@ impl MetaServer {
         &self,
         question: Q,
     ) -> Vec<(GroupId, Result<Q::Answer, Status>)> {
-        let replies = self
-            .send_to_each(put_question(&question, GroupId::ROOT, self.known_groups.generation()), Q::TIMEOUT)
-            .await;
+        let replies = self.send_to_each(self.put(&question, GroupId::ROOT), Q::TIMEOUT).await;
         replies
             .into_iter()
             .map(|(group, reply)| (group, reply.and_then(|answer| read_answer(&answer))))
@@ -128,8 +170,26 @@ impl MetaServer {
     ) -> Result<Vec<T>, Status> {
         let shares = self.ask_all(question).await?;
         if !cover_all_slots(root, &shares) {
-            return Err(Status::new(Code::Unavailable, "a slot is moving between groups; try again"));
+            return Err(Status::unavailable("a slot is moving between groups; try again"));
         }
         Ok(shares.into_iter().map(|share| share.value).collect())
+    }
+
+    /// The root group. It has the sessions and the chunk servers.
+    pub(crate) fn group(&self) -> Result<FileServiceHandle, Status> {
+        self.replicas.serving(GroupId::ROOT)
+    }
+
+    /// The tables of a group that this server hosts.
+    pub(crate) fn tables(&self, group: GroupId) -> &LeaderTables {
+        self.tables[group.0 as usize].get_or_init(|| Box::new(LeaderTables::new(&self.config)))
+    }
+
+    pub(crate) fn with_progress<T>(&self, access: impl FnOnce(&mut MaintenanceProgress) -> T) -> T {
+        self.tables(GroupId::ROOT).with_progress(access)
+    }
+
+    pub(crate) fn with_registry<T>(&self, access: impl FnOnce(&mut Registry) -> T) -> T {
+        self.tables(GroupId::ROOT).with_registry(access)
     }
 }

@@ -11,7 +11,7 @@ mod questions;
 pub(super) use crate::quota::allowances::AllowanceClaims;
 use crate::quota::borders;
 pub(super) use crate::transaction::{Couriers, start_courier};
-pub(super) use leaders::{cover_all_slots, stay};
+pub(super) use leaders::{Leaders, cover_all_slots, stay};
 pub(crate) use questions::{
     Leader, Leadership, Numbered, Proto, Question, SCAN_TIMEOUT, Share, answer, put_question, question,
     read_answer,
@@ -45,9 +45,9 @@ pub(crate) const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(5);
 
 /// Starts the tasks that connect the groups.
 pub(super) fn start(server: &Arc<MetaServer>) {
-    super::slots::start(server);
-    server.env.spawn("borders exchanged", borders::run(server.clone()));
-    server.env.spawn("shortages relieved", server.clone().relieve_reported());
+    server.env.spawn("moves watched", super::slots::resume_moves(server.moves.clone()));
+    server.env.spawn("borders exchanged", borders::run(server.quotas.clone()));
+    server.env.spawn("shortages relieved", server.quotas.clone().relieve_reported());
     server.env.spawn("server heartbeats", peers::send_heartbeats(server.clone()));
     server.env.spawn("groups reported", report(server.clone()));
     server.env.spawn("sessions followed", follow_sessions(server.clone()));
@@ -59,7 +59,10 @@ async fn follow_sessions(server: Arc<MetaServer>) {
     for round in 0.. {
         sleep(&server.env, FOLLOW_PAUSE).await;
         for led in server.copy_due_groups(round).await {
-            server.end_sessions(&led, cursors.entry(led.state.group()).or_insert(SessionId(0))).await;
+            server
+                .sessions
+                .end_sessions(&led, cursors.entry(led.state.group()).or_insert(SessionId(0)))
+                .await;
         }
     }
 }
@@ -88,7 +91,7 @@ pub(crate) struct LedGroup {
     pub(crate) state: State,
 }
 
-impl MetaServer {
+impl Leaders {
     /// A copy of this server's replica of the root group, which may lag.
     pub(super) async fn copy_root(&self) -> Option<(GroupView, State)> {
         self.group().ok()?.copy().await.ok()
@@ -111,19 +114,6 @@ impl MetaServer {
         led
     }
 
-    async fn copy_due_groups(&self, round: u64) -> Vec<LedGroup> {
-        let mut led = Vec::new();
-        for group in self.due_groups(round) {
-            if let Ok(handle) = self.replicas.serving(group)
-                && let Ok((view, state)) = handle.copy().await
-                && leads(&view)
-            {
-                led.push(LedGroup { handle, view, state });
-            }
-        }
-        led
-    }
-
     /// The other metadata servers.
     pub(super) fn peers(&self) -> Vec<Address> {
         let mut peers = self.config.members.get();
@@ -143,7 +133,7 @@ impl MetaServer {
         loop {
             match call(GroupsClient::new(self.channels.to(&server)), deadline).await {
                 Err(CallError::Overloaded | CallError::Lost(_))
-                    if self.env.clock().now() + FULL_QUEUE_PAUSE < deadline => {}
+                    if self.now() + FULL_QUEUE_PAUSE < deadline => {}
                 result => return result,
             }
             sleep(&self.env, FULL_QUEUE_PAUSE).await;
@@ -157,7 +147,7 @@ impl MetaServer {
         call: impl Fn(GroupsClient, Instant) -> F,
         is_useful: impl Fn(&T) -> bool,
     ) -> Option<T> {
-        let deadline = self.env.clock().now() + CALL_TIMEOUT;
+        let deadline = self.now() + CALL_TIMEOUT;
         let mut calls = FuturesUnordered::new();
         for server in servers {
             calls.push(self.call_peer(server, deadline, &call));
@@ -168,6 +158,21 @@ impl MetaServer {
             }
         }
         None
+    }
+}
+
+impl MetaServer {
+    async fn copy_due_groups(&self, round: u64) -> Vec<LedGroup> {
+        let mut led = Vec::new();
+        for group in self.due_groups(round) {
+            if let Ok(handle) = self.replicas.serving(group)
+                && let Ok((view, state)) = handle.copy().await
+                && leads(&view)
+            {
+                led.push(LedGroup { handle, view, state });
+            }
+        }
+        led
     }
 }
 
@@ -188,7 +193,7 @@ impl Groups for GroupsService {
         _: Call,
         request: FindSessionsRequest,
     ) -> Result<FindSessionsReply, Status> {
-        self.server.find_sessions_here(&request).await
+        self.server.sessions.find_sessions_here(&request).await
     }
 
     async fn list_heartbeats(
@@ -215,6 +220,6 @@ impl Groups for GroupsService {
 
     async fn ask_leader(&self, _: Call, question: LeaderQuestion) -> Result<LeaderAnswer, Status> {
         self.server.check_generation(question.generation)?;
-        answer(&self.server, &question).await
+        answer(&self.server.leaders, &question).await
     }
 }

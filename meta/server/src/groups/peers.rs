@@ -4,6 +4,7 @@
 
 use super::LedGroup;
 use crate::MetaServer;
+use crate::groups::Leaders;
 use crate::upgrade::group_survey;
 use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::{GroupId, InodeId, ServerId};
@@ -37,7 +38,7 @@ pub(super) async fn send_heartbeats(server: Arc<MetaServer>) {
     let config = &server.config.driver.group;
     for tick in (0..config.heartbeat_ticks).cycle() {
         sleep(&server.env, config.tick).await;
-        let now = server.env.clock().now();
+        let now = server.now();
         let woken = server.presence.lock().expire(config.leader_timeout(), now);
         server.wake(woken);
         if tick == 0 {
@@ -59,11 +60,33 @@ pub(super) async fn send_heartbeats(server: Arc<MetaServer>) {
     }
 }
 
-impl MetaServer {
+impl Leaders {
     pub(crate) fn addresses(&self) -> MutexGuard<'_, BTreeMap<ServerId, Address>> {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The running server that claims to lead a group other than the root.
+    pub(crate) fn leader_of(&self, group: GroupId) -> Option<ServerId> {
+        let presence = self.presence.lock();
+        presence.leading_peer(group).or(presence.leads(group).then_some(self.identity.server))
+    }
+
+    /// Where a server without a replica sends the callers of a group.
+    pub(crate) fn leader_hint(&self, group: GroupId) -> Option<Address> {
+        let leader = self.presence.lock().leading_peer(group)?;
+        self.addresses().get(&leader).cloned()
+    }
+
+    /// The addresses of a group's replicas, if its leader has reported them.
+    pub(crate) fn reported_servers(&self, group: GroupId) -> Option<Vec<Address>> {
+        let mut servers: BTreeSet<ServerId> = self.known_groups.reports().servers(group)?.collect();
+        servers.extend(self.leader_of(group));
+        let addresses = self.addresses();
+        Some(servers.iter().filter_map(|server| addresses.get(server).cloned()).collect())
+    }
+}
+
+impl MetaServer {
     fn peer_clients(&self) -> Vec<GroupsClient> {
         let peers =
             self.addresses().clone().into_iter().filter(|(server, _)| *server != self.identity.server);
@@ -79,7 +102,7 @@ impl MetaServer {
             (GroupId(group), Presence { term, leads, idle_at })
         };
         let replicas = heartbeat.replicas.into_iter().take(GROUPS_MAX as usize).map(take).collect();
-        let now = self.env.clock().now();
+        let now = self.now();
         self.known_groups.memory().set_peer(sender, heartbeat.memory.unwrap_or_default(), now);
         let woken = self.presence.lock().receive(sender, replicas, now);
         self.wake(woken);
@@ -106,21 +129,21 @@ impl MetaServer {
 
     /// `root` is the state of this server's replica of the root group.
     pub(super) fn send_reports(&self, led: &[LedGroup], root: Option<State>) {
-        let restrictions = self.restrictions_of(led.iter().map(|group| &group.state).chain(&root));
+        let restrictions = self.quotas.restrictions_of(led.iter().map(|group| &group.state).chain(&root));
         let news = root.map(|root| self.known_groups.slots().news_for(&root, MOVES_MAX));
         let mut moves = Vec::from_iter(news.into_iter().flatten().map(|(slot, line)| put_line(slot, line)));
         // Moves and restrictions are sent even if no group is due.
         let has_news = !moves.is_empty() || restrictions != Restrictions::default();
         let alone = (led.is_empty() && has_news).then_some(led);
-        let now = self.env.clock().now();
+        let now = self.now();
         for batch in led.chunks(REPORTS_MAX).chain(alone) {
             let groups = batch.iter().map(|LedGroup { view, state, .. }| GroupReport {
                 survey: Some(group_survey(state.group(), self.identity.server, view)),
                 records: state.records_count() as u64,
                 inodes: state.inodes_count() as u64,
                 weight: Some(self.weigh(state)),
-                trash_bytes: GroupTrash::of(state, self.env.clock().wall()).bytes,
-                trash_owner_bytes: GroupTrash::of(state, self.env.clock().wall()).owner_bytes,
+                trash_bytes: GroupTrash::of(state, self.wall()).bytes,
+                trash_owner_bytes: GroupTrash::of(state, self.wall()).owner_bytes,
                 is_deleting: is_deleting(state),
                 has_backlog: self
                     .tables(state.group())
@@ -150,9 +173,9 @@ impl MetaServer {
                     owner_bytes: report.trash_owner_bytes,
                     is_deleting: report.is_deleting,
                 };
-                self.with_registry(|registry| registry.trash.report(group, trash, self.env.clock().now()));
+                self.with_registry(|registry| registry.trash.report(group, trash, self.now()));
                 if report.has_backlog {
-                    self.tables(GroupId::ROOT).workers().report_backlog(group, self.env.clock().now());
+                    self.tables(GroupId::ROOT).workers().report_backlog(group, self.now());
                 }
             }
             self.known_groups.add_report(report);
@@ -167,26 +190,6 @@ impl MetaServer {
             scarce: restricted(reports.scarce_quotas),
             moving: restricted(reports.moving_directories),
         };
-        self.known_groups.restrictions().add(restrictions, self.env.clock().now());
-    }
-
-    /// The running server that claims to lead a group other than the root.
-    pub(crate) fn leader_of(&self, group: GroupId) -> Option<ServerId> {
-        let presence = self.presence.lock();
-        presence.leading_peer(group).or(presence.leads(group).then_some(self.identity.server))
-    }
-
-    /// Where a server without a replica sends the callers of a group.
-    pub(crate) fn leader_hint(&self, group: GroupId) -> Option<Address> {
-        let leader = self.presence.lock().leading_peer(group)?;
-        self.addresses().get(&leader).cloned()
-    }
-
-    /// The addresses of a group's replicas, if its leader has reported them.
-    pub(crate) fn reported_servers(&self, group: GroupId) -> Option<Vec<Address>> {
-        let mut servers: BTreeSet<ServerId> = self.known_groups.reports().servers(group)?.collect();
-        servers.extend(self.leader_of(group));
-        let addresses = self.addresses();
-        Some(servers.iter().filter_map(|server| addresses.get(server).cloned()).collect())
+        self.known_groups.restrictions().add(restrictions, self.now());
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! A question with an unknown field is refused. The reader of an answer skips such a field.
 
-use crate::MetaServer;
+use crate::groups::Leaders;
+use crate::snapshots::Failure;
 use crate::{admin, barrier, chunk_servers, exports, health, keys, locks, maintenance, namespace, quota};
 use crate::{layout, sessions, slots, snapshots, support, upgrade, views, volumes};
 use futures::future::BoxFuture;
@@ -22,22 +23,28 @@ pub(crate) const SCAN_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) trait Question: Numbered {
     const TIMEOUT: Duration = Duration::from_secs(1);
     const LEADERSHIP: Leadership = Leadership::Confirmed;
-    type Answer: Field + Send;
 
     fn answer(self, leader: Leader<'_>) -> impl Future<Output = Result<Self::Answer, Status>> + Send;
+
+    /// The codes of the leader's failures that it reports as its answer.
+    fn reported(&self) -> fn(Code) -> bool {
+        |_| false
+    }
 }
 
 pub(crate) trait Numbered: Field + Send + Sync {
     const NUMBER: u32;
+    type Answer: Field + Send;
 }
 
-/// Declares a question's number and fields. Also add it to the list in [`answer`].
+/// Declares a question's number, fields and answer. Also add it to the list in [`answer`].
 macro_rules! question {
-    ($number:literal => $name:ident $({ $($field:ident: $kind:ty),* })?) => {
+    ($number:literal => $name:ident $({ $($field:ident: $kind:ty),* })? -> $answer:ty) => {
         question!(@type $name $({ $($field: $kind),* })?);
         mooseng_core::fields!(struct $name { $($($field),*)? });
         impl $crate::groups::Numbered for $name {
             const NUMBER: u32 = $number;
+            type Answer = $answer;
         }
     };
     (@type $name:ident) => { pub(crate) struct $name; };
@@ -59,7 +66,7 @@ pub(crate) enum Leadership {
 /// A group that this server leads, with a copy of its state.
 #[derive(Clone)]
 pub(crate) struct Leader<'a> {
-    pub(crate) server: &'a Arc<MetaServer>,
+    pub(crate) leaders: &'a Arc<Leaders>,
     pub(crate) group: GroupId,
     pub(crate) handle: FileServiceHandle,
     pub(crate) view: GroupView,
@@ -67,28 +74,28 @@ pub(crate) struct Leader<'a> {
 }
 
 impl<'a> Leader<'a> {
-    pub(crate) async fn confirmed(server: &'a Arc<MetaServer>, group: GroupId) -> Result<Self, Status> {
-        let (handle, view, state) = server.confirmed(group).await?;
-        Ok(Self { server, group, handle, view, state })
+    pub(crate) async fn confirmed(leaders: &'a Arc<Leaders>, group: GroupId) -> Result<Self, Status> {
+        let (handle, view, state) = leaders.confirmed(group).await?;
+        Ok(Self { leaders, group, handle, view, state })
     }
 
-    async fn new(server: &'a Arc<MetaServer>, group: GroupId, needed: Leadership) -> Result<Self, Status> {
+    async fn new(leaders: &'a Arc<Leaders>, group: GroupId, needed: Leadership) -> Result<Self, Status> {
         if needed == Leadership::Assumed {
-            let (handle, view, state) = server.leading_group(group, server.replica(group)?).await?;
-            return Ok(Self { server, group, handle, view, state });
+            let (handle, view, state) = leaders.leading_group(group, leaders.replica(group)?).await?;
+            return Ok(Self { leaders, group, handle, view, state });
         }
         if needed == Leadership::Confirmed || group == GroupId::ROOT {
-            return Self::confirmed(server, group).await;
+            return Self::confirmed(leaders, group).await;
         }
-        let term = Self::confirmed(server, group).await?.view.answer.term;
-        Box::pin(server.follow_root(group)).await?;
-        let leader = Self::confirmed(server, group).await?;
+        let term = Self::confirmed(leaders, group).await?.view.answer.term;
+        Box::pin(leaders.follow_root(group)).await?;
+        let leader = Self::confirmed(leaders, group).await?;
         if leader.view.answer.term == term { Ok(leader) } else { Err(Status::not_leader(None)) }
     }
 
     /// A newer state, which a quorum has confirmed.
     pub(crate) async fn confirm(&self) -> Result<State, Status> {
-        Ok(self.server.confirmed(self.group).await?.2)
+        Ok(self.leaders.confirmed(self.group).await?.2)
     }
 
     /// Answers from this state if the question is for this group.
@@ -96,14 +103,14 @@ impl<'a> Leader<'a> {
         if group == self.group {
             question.answer(self.clone()).await
         } else {
-            self.server.ask(group, question).await
+            self.leaders.ask(group, question).await
         }
     }
 
     /// Guards the orders that the root group gives to the others.
     pub(crate) fn refuse_root(&self) -> Result<(), Status> {
         if self.group == GroupId::ROOT {
-            return Err(Status::new(Code::Invalid, "group: name a group other than the root"));
+            return Err(Status::invalid("group: name a group other than the root"));
         }
         Ok(())
     }
@@ -152,7 +159,7 @@ fn put_answer(answer: &impl Field) -> LeaderAnswer {
     let mut body = Vec::<u8>::new();
     answer.write(&mut body);
     Sink::end(&mut body);
-    LeaderAnswer { body: body.into() }
+    LeaderAnswer { body: body.into(), has_failed: false }
 }
 
 pub(crate) fn read_answer<T: Field>(answer: &LeaderAnswer) -> Result<T, Status> {
@@ -161,25 +168,31 @@ pub(crate) fn read_answer<T: Field>(answer: &LeaderAnswer) -> Result<T, Status> 
 }
 
 async fn answer_as<Q: Question>(
-    server: &Arc<MetaServer>,
+    leaders: &Arc<Leaders>,
     asked: &LeaderQuestion,
 ) -> Result<LeaderAnswer, Status> {
-    let malformed = |field| Status::new(Code::Invalid, format!("body: malformed {field}"));
+    let malformed = |field| Status::invalid(format!("body: malformed {field}"));
     let question = Q::from_bytes(&asked.body).map_err(malformed)?;
-    let leader = Leader::new(server, GroupId(asked.group), Q::LEADERSHIP).await?;
-    Ok(put_answer(&question.answer(leader).await?))
+    let leader = Leader::new(leaders, GroupId(asked.group), Q::LEADERSHIP).await?;
+    let is_reported = question.reported();
+    match question.answer(leader).await {
+        Err(status) if is_reported(status.code) => {
+            Ok(LeaderAnswer { has_failed: true, ..put_answer(&Failure::from(status)) })
+        }
+        result => Ok(put_answer(&result?)),
+    }
 }
 
 /// Fails unless this server leads the group. The compiler reports a number that two questions have.
 pub(crate) fn answer<'a>(
-    server: &'a Arc<MetaServer>,
+    leaders: &'a Arc<Leaders>,
     asked: &'a LeaderQuestion,
 ) -> BoxFuture<'a, Result<LeaderAnswer, Status>> {
     macro_rules! one_of {
         ($($subject:ident: $($name:ident)*;)*) => {
             match asked.number {
-                $($(<$subject::$name>::NUMBER => Box::pin(answer_as::<$subject::$name>(server, asked)),)*)*
-                _ => Box::pin(async { Err(Status::new(Code::Invalid, "number: no such question")) }),
+                $($(<$subject::$name>::NUMBER => Box::pin(answer_as::<$subject::$name>(leaders, asked)),)*)*
+                _ => Box::pin(async { Err(Status::invalid("number: no such question")) }),
             }
         };
     }
@@ -206,20 +219,4 @@ pub(crate) fn answer<'a>(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[derive(PartialEq, Debug)]
-    struct Grown {
-        count: u64,
-        skipped: u64,
-    }
-
-    mooseng_core::fields!(struct Grown { count } later { 1 => skipped since 2 });
-
-    #[test]
-    fn a_plain_answer_can_gain_a_field() {
-        assert_eq!(read_answer(&put_answer(&Grown { count: 7, skipped: 1 })), Ok(7_u64));
-        assert_eq!(read_answer(&put_answer(&7_u64)), Ok(Grown { count: 7, skipped: 0 }));
-    }
-}
+mod tests;

@@ -1,6 +1,7 @@
 //! Checks the addresses that servers advertise, and spreads this server's own, with the path of its data.
 
-use crate::{MetaServer, is_wildcard};
+use super::HostsService;
+use crate::is_wildcard;
 use mooseng_core::env::{Address, sleep, timeout};
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::identity::Principal;
@@ -9,9 +10,8 @@ use mooseng_meta_raft::members::ADDRESS_BYTES_MAX;
 use mooseng_meta_state::hosts::HostCommand;
 use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusRequest};
 use mooseng_net::proto::hosts::{AddressAnnouncement, HostsClient, WallClockRequest};
-use mooseng_net::rpc::{Call, Code, Status};
+use mooseng_net::rpc::{Call, Status};
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
@@ -22,34 +22,34 @@ const CONNECT_BACK_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Sends this server's address to all members, for as long as it runs. The leader alone would not do: the group may
 /// need this server to elect one, and a follower that lags behind could not reply to it.
-pub(crate) async fn announce(server: Arc<MetaServer>, address: Address) {
-    let (own, mut is_announced) = (server.identity.server, BTreeSet::new());
+pub(crate) async fn announce(hosts: HostsService, address: Address) {
+    let (own, mut is_announced) = (hosts.identity.server, BTreeSet::new());
     loop {
         let mut pause = START_PAUSE;
-        for group in server.replicas.groups() {
+        for group in hosts.replicas.groups() {
             // A group with an outdated address is not quiescent.
-            if is_announced.contains(&group) && server.presence.lock().is_quiescent(group) {
+            if is_announced.contains(&group) && hosts.presence.lock().is_quiescent(group) {
                 continue;
             }
-            let Ok(handle) = server.replicas.serving(group) else { continue };
+            let Ok(handle) = hosts.replicas.serving(group) else { continue };
             let Ok(view) = handle.view().await else { continue };
             pause = ANNOUNCE_INTERVAL;
             is_announced.insert(group);
             handle.notify(Input::Announced { server: own, address: address.clone() });
-            let path = if group == GroupId::ROOT { server.unrecorded_path().await } else { String::new() };
+            let path = if group == GroupId::ROOT { hosts.unrecorded_path().await } else { String::new() };
             let announcement =
                 AddressAnnouncement { group: group.0, server: own.0, address: address.to_string(), path };
             for (_, member) in view.answer.members.iter().filter(|(_, member)| member.server != own) {
-                let client = HostsClient::new(server.channels.to_server(&member.address, member.server));
+                let client = HostsClient::new(hosts.channels.to_server(&member.address, member.server));
                 let _ = client.announce_address(&announcement);
             }
-            server.record_announced_path(own, announcement.path).await;
+            hosts.record_announced_path(own, announcement.path).await;
         }
-        sleep(&server.env, pause).await;
+        sleep(&hosts.env, pause).await;
     }
 }
 
-impl MetaServer {
+impl HostsService {
     pub(super) async fn on_announcement(&self, call: &Call, announcement: AddressAnnouncement) {
         let (server, address) = (ServerId(announcement.server), Address::new(announcement.address));
         if call.require(&Principal::meta(server)).is_ok()
@@ -92,13 +92,13 @@ impl MetaServer {
     ) -> Result<(), Status> {
         let refuse = |why: String| {
             let remedy = "use an address at which the other hosts reach it, and open its port";
-            Err(Status::new(Code::Invalid, format!("address: {why}; {remedy}")))
+            Err(Status::invalid(format!("address: {why}; {remedy}")))
         };
         if is_wildcard(address) {
             return refuse(format!("{address} is a wildcard address"));
         }
         let channel = self.channels.to_server(address, server);
-        let deadline = self.env.clock().now() + CONNECT_BACK_TIMEOUT;
+        let deadline = self.now() + CONNECT_BACK_TIMEOUT;
         let reached = match disk {
             Some(disk) => ChunkClient::new(channel)
                 .status(&ChunkStatusRequest { server: disk.0 }, deadline)

@@ -50,7 +50,7 @@ fn check_location(field: &str, text: &str) -> Result<(), Status> {
     if text.is_empty() || text.len() > LOCATION_BYTES_MAX || !text.bytes().all(|byte| byte.is_ascii_graphic())
     {
         let why = format!("{field}: use 1 to {LOCATION_BYTES_MAX} ASCII characters without spaces");
-        return Err(Status::new(Code::Invalid, why));
+        return Err(Status::invalid(why));
     }
     Ok(())
 }
@@ -85,7 +85,7 @@ impl Consoles for ConsolesService {
         check_location("address", &console.address)?;
         check_location("url", &console.url)?;
         let sender = call.claims()?.clone();
-        let end = self.server.env.clock().now() + ANNOUNCEMENT_LIFETIME;
+        let end = self.server.now() + ANNOUNCEMENT_LIFETIME;
         {
             let mut announcements = self.announcements();
             announcements.retain(|other| other.console.address != console.address);
@@ -98,7 +98,7 @@ impl Consoles for ConsolesService {
     }
 
     async fn list_consoles(&self, _: Call, _: ListConsolesRequest) -> Result<ListConsolesReply, Status> {
-        let now = self.server.env.clock().now();
+        let now = self.server.now();
         let mut announcements = self.announcements();
         announcements.retain(|one| now < one.end && !self.server.admission.revoked.contains(&one.sender));
         Ok(ListConsolesReply { consoles: announcements.iter().map(|one| one.console.clone()).collect() })
@@ -110,34 +110,30 @@ impl Consoles for ConsolesService {
         request: CertifyConsoleRequest,
     ) -> Result<CertifiedKey, Status> {
         if request.hosts.len() > HOST_NAMES_MAX {
-            return Err(Status::new(Code::Invalid, format!("hosts: name at most {HOST_NAMES_MAX}")));
+            return Err(Status::invalid(format!("hosts: name at most {HOST_NAMES_MAX}")));
         }
         request.hosts.iter().try_for_each(|host| check_location("hosts", host))?;
         let (view, state) = self.server.confirmed_state().await?;
         check_renewable(&state, call.claims()?)?;
         let console = call.claims()?.principal.console();
-        let signer = self.server.signer(&view, &state).await?;
+        let signer = self.server.hosts.signer(&view, &state).await?;
         Ok(certified(&state, signer.sign_console(console, request.request, &request.hosts)?))
     }
 
     async fn create_sign_in(&self, call: Call, _: CreateSignInRequest) -> Result<CreateSignInReply, Status> {
         let (_, state) = self.server.confirmed_state().await?;
         check_renewable(&state, call.claims()?)?;
-        let secret = TokenSecret(self.server.with_rng(random_bytes));
+        let secret = TokenSecret(self.server.hosts.with_rng(random_bytes));
         let grant = Grant::SignIn(call.claims()?.principal.clone());
         let command =
             HostCommand::CreateToken { hash: secret.hash(), grant, uses: 1, lifetime: TOKEN_LIFETIME };
-        self.server.commit_hosts(command).await?;
+        self.server.hosts.commit_hosts(command).await?;
         Ok(CreateSignInReply { secret: Bytes::copy_from_slice(&secret.0) })
     }
 
     async fn redeem_sign_in(&self, _: Call, request: RedeemSignInRequest) -> Result<CertifiedKey, Status> {
-        let refused = || {
-            Status::new(
-                Code::Invalid,
-                "token: is unknown, used or has expired; run `mooseng console login` again",
-            )
-        };
+        let refused =
+            || Status::invalid("token: is unknown, used or has expired; run `mooseng console login` again");
         let hash = TokenSecret(convert::nonce("secret", &request.secret)?).hash();
         let (view, state) = self.server.confirmed_state().await?;
         let grant = &state.tokens.get(&hash).ok_or_else(refused)?.grant;
@@ -150,13 +146,12 @@ impl Consoles for ConsolesService {
         let joiner = std::array::from_fn(|at| key_hash.as_bytes()[at]);
         let command = HostCommand::UseToken { hash, joiner, host: None };
         // Anyone can make a console try a token, so a useless one must cause no log entry.
-        hosts::execute(&mut state.clone(), self.server.env.clock().wall(), &command)
-            .map_err(|_| refused())?;
+        hosts::execute(&mut state.clone(), self.server.wall(), &command).map_err(|_| refused())?;
         let certificate =
-            self.server.signer(&view, &state).await?.sign_user(user.clone(), request.request)?;
-        self.server.commit_hosts(command).await?;
+            self.server.hosts.signer(&view, &state).await?.sign_user(user.clone(), request.request)?;
+        self.server.hosts.commit_hosts(command).await?;
         if grant.broker().is_some() {
-            self.server.record_certificate(&state, &certificate).await?;
+            self.server.hosts.record_certificate(&state, &certificate).await?;
         }
         Ok(certified(&state, certificate))
     }

@@ -20,9 +20,9 @@ const PAUSE_FACTOR: u32 = 4;
 
 pub(crate) async fn finish_departures(server: Arc<MetaServer>) {
     loop {
-        let began = server.env.clock().now();
+        let began = server.now();
         // The next round, or the next leader, repeats what has failed.
-        let took = round(&server).await.map_or(Duration::ZERO, |()| server.env.clock().now().since(began));
+        let took = round(&server).await.map_or(Duration::ZERO, |()| server.now().since(began));
         sleep(&server.env, (took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
 }
@@ -34,16 +34,16 @@ async fn round(server: &MetaServer) -> Result<(), Status> {
         let mut is_empty = true;
         for chunk in host.chunk_servers().filter(|chunk| state.chunk_server(*chunk).is_some()) {
             if !state.server_mode(chunk).is_draining() {
-                server.change_mode(chunk, ModeChange::Drain(Drain::KeepSpread)).await?;
+                server.drains.change_mode(chunk, ModeChange::Drain(Drain::KeepSpread)).await?;
             }
             // The operator takes the removal as the sign that the next host may go.
             let gives_up = plant!("host-leaves-before-its-repair", GivesUp::Nothing, GivesUp::Redundancy);
-            is_empty &= server.retire_chunk_server(chunk, gives_up).await.is_ok();
+            is_empty &= server.drains.retire_chunk_server(chunk, gives_up).await.is_ok();
         }
         let has_replica = view.answer.members.iter().any(|(_, member)| member.server == number)
-            || (host.metadata && Box::pin(server.may_be_member(number)).await);
+            || (host.metadata && Box::pin(server.layout.may_be_member(number)).await);
         if is_empty && plant!("host-revoked-while-it-votes", !has_replica, true) {
-            server.commit_hosts(HostCommand::Remove { host: number }).await?;
+            server.hosts.commit_hosts(HostCommand::Remove { host: number }).await?;
             probe!("a host is removed");
             server.env.note(Event::Note(format!("host {} is removed, and no longer admitted", host.name)));
         }

@@ -16,9 +16,11 @@ pub(super) use rotation::{AuthorityState, finish_rotations};
 pub use signer::CertificateConfig;
 
 use super::chunk_servers::addresses as member_addresses;
-use crate::MetaServer;
+use crate::groups::Leaders;
+use crate::keys::DataKeys;
 use bytes::Bytes;
 use mooseng_core::capability::PrincipalId;
+use mooseng_core::env::Secrets;
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{Certificate, Claims, IdentityError, Principal, Role};
 use mooseng_core::{plant, probe};
@@ -36,7 +38,7 @@ use mooseng_net::proto::hosts::{
     SaveMasterKeyReply, SaveMasterKeyRequest, WallClockReply, WallClockRequest, revoke_identity_request,
 };
 use mooseng_net::rpc::{Call, Code, Status};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// Max hosts in one reply.
 const PAGE_HOSTS_MAX: usize = 64;
@@ -44,15 +46,19 @@ const PAGE_HOSTS_MAX: usize = 64;
 const PAGE_CREDENTIALS_MAX: usize = 64;
 
 #[derive(Clone)]
-pub(super) struct HostsService {
-    pub(super) server: Arc<MetaServer>,
+pub(crate) struct HostsService {
+    pub(crate) leaders: Arc<Leaders>,
+    pub(crate) keys: DataKeys,
+    pub(crate) authority: Arc<AuthorityState>,
+    /// Draws secrets and serial numbers.
+    pub(crate) rng: Arc<Mutex<Secrets>>,
 }
 
 fn invalid(error: IdentityError) -> Status {
-    Status::new(Code::Invalid, error.0)
+    Status::invalid(error.0)
 }
 
-impl MetaServer {
+impl HostsService {
     pub(crate) async fn commit_hosts(&self, command: HostCommand) -> Result<ServerId, Status> {
         command.check()?;
         match self.group()?.propose(CommandKind::Hosts(command)).await? {
@@ -72,6 +78,10 @@ impl MetaServer {
         self.commit_hosts(HostCommand::Certify { principal, expires, steps: state.rotation().steps })
             .await
             .map(drop)
+    }
+
+    pub(crate) fn with_rng<T>(&self, access: impl FnOnce(&mut Secrets) -> T) -> T {
+        access(&mut self.rng.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -134,24 +144,23 @@ fn host_status(state: &State, number: ServerId, host: &HostRecord) -> HostStatus
 
 impl Hosts for HostsService {
     async fn join(&self, _: Call, request: JoinRequest) -> Result<JoinReply, Status> {
-        let server = &self.server;
         let hash = TokenSecret(convert::nonce("secret", &request.secret)?).hash();
         let nonce = blake3::hash(&convert::nonce("nonce", &request.nonce)?);
         let joiner = std::array::from_fn(|at| nonce.as_bytes()[at]);
         let host = request.host.map(NewHost::try_from).transpose()?;
-        let (view, state) = server.confirmed_state().await?;
+        let (view, state) = self.confirmed_state().await?;
         // A stranger gets no further than this, and so causes no log entry.
         let grant = &state.tokens.get(&hash).ok_or(HostRefusal::UnknownToken)?.grant;
         let client = host.is_none().then(|| client_of(grant, &request.role)).transpose()?;
-        let signer = server.signer(&view, &state).await?;
+        let signer = self.signer(&view, &state).await?;
         let command = HostCommand::UseToken { hash, joiner, host };
-        hosts::execute(&mut state.clone(), server.env.clock().wall(), &command)?;
-        let number = server.commit_hosts(command).await?;
-        if server.env.buggify("reply to a join is lost") {
+        hosts::execute(&mut state.clone(), self.wall(), &command)?;
+        let number = self.commit_hosts(command).await?;
+        if self.env.buggify("reply to a join is lost") {
             return Err(Status::new(Code::Uncertain, "the reply was dropped"));
         }
         let mut reply = JoinReply {
-            cluster: server.identity.cluster.0,
+            cluster: self.identity.cluster.0,
             authority: signer.authority().0.clone(),
             other_authority: state.authorities().unwrap_or_default().other,
             members: member_addresses(&view),
@@ -164,23 +173,23 @@ impl Hosts for HostsService {
             } else {
                 signer.sign(client, request.request)?
             };
-            server.record_certificate(&state, &reply.certificate).await?;
+            self.record_certificate(&state, &reply.certificate).await?;
             return Ok(reply);
         }
-        let (_, state) = server.group()?.copy().await?;
+        let (_, state) = self.group()?.copy().await?;
         let host = state.host(number).ok_or(Status::new(Code::Uncertain, "this replica was replaced"))?;
         reply.certificate = signer.sign(host.principal(number), request.request)?;
         if host.metadata {
             reply.meta_certificate = signer.sign(Principal::meta(number), request.meta_request)?;
             reply.master_key = Bytes::copy_from_slice(&signer.master_key().0);
-            reply.stored_master_keys = server.master_keys().iter().flat_map(|key| key.0).collect();
+            reply.stored_master_keys = self.master_keys().iter().flat_map(|key| key.0).collect();
         }
         Ok(reply)
     }
 
     async fn add_disk(&self, call: Call, request: AddDiskRequest) -> Result<AddDiskReply, Status> {
         refuse_sign_in(call.claims()?)?;
-        let (view, state) = self.server.confirmed_state().await?;
+        let (view, state) = self.confirmed_state().await?;
         let caller = &call.claims()?.principal;
         let Some((host, _)) = state.host_of(caller) else {
             return Err(Status::new(
@@ -189,8 +198,8 @@ impl Hosts for HostsService {
             ));
         };
         let command = HostCommand::AddDisk { host, name: request.name.into() };
-        let signer = self.server.signer(&view, &state).await?;
-        let server = self.server.commit_hosts(command).await?;
+        let signer = self.signer(&view, &state).await?;
+        let server = self.commit_hosts(command).await?;
         let certificate =
             signer.sign(Principal::chunk(mooseng_meta_state::hosts::chunk_process(host)), request.request)?;
         let other_authority = state.authorities().unwrap_or_default().other;
@@ -205,14 +214,14 @@ impl Hosts for HostsService {
     async fn renew(&self, call: Call, request: RenewRequest) -> Result<RenewReply, Status> {
         refuse_sign_in(call.claims()?)?;
         let (caller, subject) = (&call.claims()?.principal, request.principal.parse().map_err(invalid)?);
-        let (view, state) = self.server.confirmed_state().await?;
+        let (view, state) = self.confirmed_state().await?;
         if !may_renew(&state, caller, &subject) {
             return Err(Status::new(Code::Denied, format!("{caller} may not renew {subject}")));
         }
-        let signer = self.server.signer(&view, &state).await?;
+        let signer = self.signer(&view, &state).await?;
         probe!("a certificate is renewed");
         let certificate = signer.sign(subject, request.request)?;
-        self.server.record_certificate(&state, &certificate).await?;
+        self.record_certificate(&state, &certificate).await?;
         Ok(RenewReply { certificate, authorities: state.authorities() })
     }
 
@@ -223,7 +232,7 @@ impl Hosts for HostsService {
     ) -> Result<CheckAuthoritiesReply, Status> {
         // It could not follow a rotation, and so would hold that up.
         refuse_sign_in(call.claims()?)?;
-        let authorities = self.server.check_authorities(&call.claims()?.principal, request).await?;
+        let authorities = self.check_authorities(&call.claims()?.principal, request).await?;
         Ok(CheckAuthoritiesReply { authorities })
     }
 
@@ -232,7 +241,7 @@ impl Hosts for HostsService {
         _: Call,
         request: RotateAuthorityRequest,
     ) -> Result<RotateAuthorityReply, Status> {
-        self.server.begin_rotation(request).await.map(|()| RotateAuthorityReply {})
+        self.begin_rotation(request).await.map(|()| RotateAuthorityReply {})
     }
 
     async fn rotation_status(
@@ -240,7 +249,8 @@ impl Hosts for HostsService {
         _: Call,
         _: RotationStatusRequest,
     ) -> Result<RotationStatusReply, Status> {
-        self.server.rotation_status().await
+        let (view, state) = self.confirmed_state().await?;
+        self.rotation_report(&view, &state)
     }
 
     async fn save_master_key(
@@ -248,7 +258,7 @@ impl Hosts for HostsService {
         _: Call,
         request: SaveMasterKeyRequest,
     ) -> Result<SaveMasterKeyReply, Status> {
-        self.server.save_master_key(request.steps, request.forget).await.map(|()| SaveMasterKeyReply {})
+        self.save_master_key(request.steps, request.forget).await.map(|()| SaveMasterKeyReply {})
     }
 
     async fn create_token(
@@ -258,8 +268,8 @@ impl Hosts for HostsService {
     ) -> Result<CreateTokenReply, Status> {
         let caller = &call.claims()?.principal;
         let token = match caller.role() {
-            Role::Broker => self.server.create_brokered_token(caller, request).await?,
-            _ => self.server.create_token(request).await?,
+            Role::Broker => self.create_brokered_token(caller, request).await?,
+            _ => self.create_token(request).await?,
         };
         Ok(CreateTokenReply { token: token.to_string() })
     }
@@ -281,14 +291,14 @@ impl Hosts for HostsService {
         };
         if let HostCommand::Revoke { principal } = &command
             && !request.force
-            && self.server.confirmed_state().await?.1.is_stranger(principal)
+            && self.confirmed_state().await?.1.is_stranger(principal)
         {
             let why = format!(
                 "principal: no token for {principal} is recorded; check the spelling, or pass --force"
             );
-            return Err(Status::new(Code::Invalid, why));
+            return Err(Status::invalid(why));
         }
-        self.server.commit_hosts(command).await?;
+        self.commit_hosts(command).await?;
         Ok(RevokeIdentityReply {})
     }
 
@@ -297,37 +307,37 @@ impl Hosts for HostsService {
         _: Call,
         request: ListIdentitiesRequest,
     ) -> Result<ListIdentitiesReply, Status> {
-        let (_, state) = self.server.confirmed_state().await?;
-        let now = self.server.env.clock().wall();
+        let (_, state) = self.confirmed_state().await?;
+        let now = self.wall();
         let tokens = if request.after.is_empty() { state.valid_tokens(now) } else { Vec::new() };
         let rest = state.valid_credentials(now).into_iter().filter(|listed| listed.principal > request.after);
         Ok(ListIdentitiesReply { tokens, credentials: rest.take(PAGE_CREDENTIALS_MAX).collect() })
     }
 
     async fn list_hosts(&self, _: Call, request: ListHostsRequest) -> Result<ListHostsReply, Status> {
-        let (_, state) = self.server.confirmed_state().await?;
+        let (_, state) = self.confirmed_state().await?;
         let page = state.hosts().filter(|(number, _)| number.0 > request.after).take(PAGE_HOSTS_MAX);
         Ok(ListHostsReply { hosts: page.map(|(number, host)| host_status(&state, number, host)).collect() })
     }
 
     async fn remove_host(&self, _: Call, request: RemoveHostRequest) -> Result<RemoveHostReply, Status> {
-        let (host, (_, state)) = (ServerId(request.host), self.server.confirmed_state().await?);
+        let (host, (_, state)) = (ServerId(request.host), self.confirmed_state().await?);
         let metadata: Vec<_> =
             state.member_hosts().filter(|(_, host)| host.metadata).map(|(number, _)| number).collect();
         if metadata.len() == 3 && metadata.contains(&host) && !request.force {
             let why = "host: without it, only one metadata server would vote; use `mooseng node replace`, or --force";
-            return Err(Status::new(Code::Invalid, why));
+            return Err(Status::invalid(why));
         }
-        self.server.commit_hosts(HostCommand::Leave { host }).await?;
+        self.commit_hosts(HostCommand::Leave { host }).await?;
         Ok(RemoveHostReply {})
     }
 
     async fn wall_clock(&self, _: Call, _: WallClockRequest) -> Result<WallClockReply, Status> {
-        Ok(WallClockReply { time: self.server.env.clock().wall().0 })
+        Ok(WallClockReply { time: self.wall().0 })
     }
 
     async fn announce_address(&self, call: Call, request: AddressAnnouncement) {
-        self.server.on_announcement(&call, request).await;
+        self.on_announcement(&call, request).await;
     }
 }
 

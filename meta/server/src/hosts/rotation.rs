@@ -1,8 +1,7 @@
 //! Drives a rotation of the CA: draws the new keys, collects the members' reports, and commits each step.
 //! [`mooseng_meta_state::hosts`] has the rules.
 
-use super::may_renew;
-use crate::MetaServer;
+use super::{HostsService, may_renew};
 use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_core::env::{async_trait, sleep};
@@ -60,15 +59,15 @@ impl AuthorityState {
     }
 }
 
-pub(crate) async fn finish_rotations(server: Arc<MetaServer>) {
+pub(crate) async fn finish_rotations(hosts: HostsService) {
     loop {
         // The next round, or the next leader, repeats what has failed.
-        let _ = server.advance_rotation().await;
-        sleep(&server.env, PAUSE).await;
+        let _ = hosts.advance_rotation().await;
+        sleep(&hosts.env, PAUSE).await;
     }
 }
 
-impl MetaServer {
+impl HostsService {
     pub(super) async fn begin_rotation(&self, request: RotateAuthorityRequest) -> Result<(), Status> {
         let (RotateAuthorityRequest { steps, force }, (view, state)) =
             (request, self.confirmed_state().await?);
@@ -85,13 +84,13 @@ impl MetaServer {
         Ok(())
     }
 
-    async fn advance_rotation(self: &Arc<Self>) -> Result<(), Status> {
+    async fn advance_rotation(&self) -> Result<(), Status> {
         let (_, view, state) = self.leading().await?;
         let version = state.authorities().map_or(0, |authorities| authorities.version);
-        lock(&self.authority.progress).observe(view.answer.term, version, self.env.clock().now());
+        lock(&self.authority.progress).observe(view.answer.term, version, self.now());
         let steps = state.rotation().steps;
         if state.keys_to_reseal().next().is_some() {
-            return self.reseal_keys(&state).await;
+            return self.keys.reseal_keys(&state).await;
         }
         if state.rotation_stage() == RotationStage::Reissuing {
             self.spread_master_key(&view, steps).await;
@@ -100,7 +99,7 @@ impl MetaServer {
         if state.rotation_stage() == RotationStage::Dropping && self.has_old_master_key(&state) {
             self.save_master_key(steps, false).await?;
         }
-        let now = self.env.clock().now();
+        let now = self.now();
         if !lock(&self.authority.progress).may_advance(&state, &view.answer.members, now) {
             return Ok(());
         }
@@ -128,7 +127,7 @@ impl MetaServer {
 
     async fn spread_master_key(&self, view: &GroupView, steps: u64) {
         let request = &SaveMasterKeyRequest { steps, forget: false };
-        let deadline = self.env.clock().now() + SAVE_TIMEOUT;
+        let deadline = self.now() + SAVE_TIMEOUT;
         let members = view.answer.members.iter().map(|(_, member)| member);
         let missing = members.filter(|member| !lock(&self.authority.progress).has_master_key(member.server));
         let calls = missing.map(|member| async move {
@@ -144,7 +143,7 @@ impl MetaServer {
     pub(crate) async fn forget_master_keys(&self) -> Result<(), Status> {
         let (view, state) = self.confirmed_state().await?;
         let request = &SaveMasterKeyRequest { steps: state.rotation().steps, forget: true };
-        let deadline = self.env.clock().now() + SAVE_TIMEOUT;
+        let deadline = self.now() + SAVE_TIMEOUT;
         let mut calls = Vec::new();
         for (_, member) in view.answer.members.iter() {
             let client = HostsClient::new(self.channels.to_server(&member.address, member.server));
@@ -154,44 +153,43 @@ impl MetaServer {
         for (number, result) in join_all(calls).await {
             if let Err(why) = result {
                 let line = format!("metadata server {number} keeps its earlier master keys: {why}");
-                return Err(Status::new(Code::Unavailable, line));
+                return Err(Status::unavailable(line));
             }
         }
         Ok(())
     }
 
     /// Runs to its end even if the call is cancelled, so that a slow disk succeeds at a later call.
-    pub(super) async fn save_master_key(self: &Arc<Self>, steps: u64, forget: bool) -> Result<(), Status> {
-        let unavailable = |why: &str| Status::new(Code::Unavailable, why);
+    pub(super) async fn save_master_key(&self, steps: u64, forget: bool) -> Result<(), Status> {
         let saving = self.authority.saving.clone().lock_owned().await;
         let (_, state) = self.group()?.copy().await?;
         if state.rotation().steps < steps {
-            return Err(unavailable("its replica lags behind"));
+            return Err(Status::unavailable("its replica lags behind"));
         }
         if forget && (state.rotation().steps != steps || state.rotation_stage() != RotationStage::Idle) {
-            return Err(unavailable("another rotation has begun"));
+            return Err(Status::unavailable("another rotation has begun"));
         }
         let stored = self.master_keys();
         let Some(file) = self.file_for_rotation() else {
-            return Err(unavailable(NO_STORE));
+            return Err(Status::unavailable(NO_STORE));
         };
         let opened = state.open_authority(self.env.authority(), &stored);
-        let (_, new) =
-            opened.map_err(|why| unavailable(&format!("{why}; restart it with the current master.key")))?;
+        let (_, new) = opened
+            .map_err(|why| Status::unavailable(format!("{why}; restart it with the current master.key")))?;
         if stored.contains(&new) && (!forget || stored.len() == 1) {
             return Ok(());
         }
         let mut kept = if forget { Vec::new() } else { stored };
         kept.insert(0, new.clone());
-        let (server, (sender, saved)) = (self.clone(), futures::channel::oneshot::channel());
+        let (hosts, (sender, saved)) = (self.clone(), futures::channel::oneshot::channel());
         self.env.spawn("save master key", async move {
             let result = file.save(new, forget).await;
             if result.is_ok() {
-                server.known_groups.keys().set_master_keys(kept);
+                hosts.known_groups.keys().set_master_keys(kept);
             }
             drop((sender.send(result), saving));
         });
-        saved.await.map_err(|_| unavailable("it is stopping"))?.map_err(|why| unavailable(&why))
+        saved.await.map_err(|_| Status::unavailable("it is stopping"))?.map_err(Status::unavailable)
     }
 
     fn file_for_rotation(&self) -> Option<Arc<dyn MasterKeyFile>> {
@@ -221,14 +219,9 @@ impl MetaServer {
         if !self.config.master_keys.is_empty() {
             // A server that restarts replaces its own report.
             let process = caller.server().map_or(request.process, |server| server.0);
-            lock(&self.authority.progress).report(subject, process, request.version, self.env.clock().now());
+            lock(&self.authority.progress).report(subject, process, request.version, self.now());
         }
         Ok(state.authorities())
-    }
-
-    pub(super) async fn rotation_status(&self) -> Result<RotationStatusReply, Status> {
-        let (view, state) = self.confirmed_state().await?;
-        self.rotation_report(&view, &state)
     }
 
     pub(crate) fn rotation_report(
@@ -241,7 +234,7 @@ impl MetaServer {
         let (record, awaited) = (state.rotation(), lock(&self.authority.progress).awaited(state));
         // Without a master key, no task takes the next step.
         let stuck = (self.config.master_keys.is_empty() && state.rotation_stage() != RotationStage::Idle)
-            || lock(&self.authority.progress).is_stuck(state, view.answer.term, self.env.clock().now());
+            || lock(&self.authority.progress).is_stuck(state, view.answer.term, self.now());
         let member = |(principal, reason): (Principal, String)| AwaitedMember {
             host: state.host_of(&principal).map(|(_, host)| host.name.to_string()).unwrap_or_default(),
             principal: principal.to_string(),

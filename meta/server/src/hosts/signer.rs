@@ -1,8 +1,8 @@
 //! Signs certificates with the CA from the replicated state.
 
 use super::founding::AUTHORITY_LIFETIME;
-use super::invalid;
-use crate::MetaServer;
+use super::{HostsService, invalid};
+use crate::groups::Leaders;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -83,7 +83,7 @@ impl CertificateConfig {
 
 /// The opened CA, and a time that another voter has confirmed.
 pub(crate) struct Signer<'a> {
-    server: &'a MetaServer,
+    hosts: &'a HostsService,
     authority: CertificateAuthority,
     master_key: MasterKey,
     now: WallTime,
@@ -100,21 +100,21 @@ impl Signer<'_> {
 
     /// Draws a new CA under a new master key. Also returns that key, sealed under the current one.
     pub(super) fn successor(&self) -> Result<(AuthorityRecord, Bytes), Status> {
-        let (server, crypto) = (self.server, self.server.env.authority());
-        let start = WallTime(self.now.0 - server.config.certificates.clock_error_max.as_nanos() as i64);
+        let (hosts, crypto) = (self.hosts, self.hosts.env.authority());
+        let start = WallTime(self.now.0 - hosts.config.certificates.clock_error_max.as_nanos() as i64);
         let validity = Validity::starting(start, AUTHORITY_LIFETIME);
         let CertificateAuthority { certificate, key } =
-            crypto.create_authority(server.identity.cluster, validity).map_err(invalid)?;
-        let master_key = MasterKey(server.with_rng(random_bytes));
+            crypto.create_authority(hosts.identity.cluster, validity).map_err(invalid)?;
+        let master_key = MasterKey(hosts.with_rng(random_bytes));
         let sealed_key = crypto.seal(&master_key, &key.0).map_err(invalid)?;
         let sealed_master_key = crypto.seal(&self.master_key, &master_key.0).map_err(invalid)?;
         Ok((AuthorityRecord { certificate, sealed_key }, sealed_master_key))
     }
 
     pub(super) fn sign(&self, principal: Principal, request: Bytes) -> Result<Bytes, Status> {
-        let config = &self.server.config.certificates;
-        let mut claims = self.server.with_rng(|rng| config.claims(principal, self.now, rng));
-        let own = self.server.env.net().identity().filter(|_| claims.principal.role().is_server());
+        let config = &self.hosts.config.certificates;
+        let mut claims = self.hosts.with_rng(|rng| config.claims(principal, self.now, rng));
+        let own = self.hosts.env.net().identity().filter(|_| claims.principal.role().is_server());
         if let Some(validity) = own.and_then(|own| config.grace_validity(own.validity, self.now)) {
             probe!("a certificate is extended after an outage");
             claims.validity = validity;
@@ -128,22 +128,21 @@ impl Signer<'_> {
         request: Bytes,
         hosts: &[String],
     ) -> Result<Bytes, Status> {
-        let claims =
-            self.server.with_rng(|rng| self.server.config.certificates.claims(console, self.now, rng));
+        let claims = self.hosts.with_rng(|rng| self.hosts.config.certificates.claims(console, self.now, rng));
         self.certify(&claims, request, hosts)
     }
 
     /// Signs the certificate of a sign-in.
     pub(super) fn sign_user(&self, user: Principal, request: Bytes) -> Result<Bytes, Status> {
         let config =
-            CertificateConfig { client_lifetime: SIGN_IN_LIFETIME, ..self.server.config.certificates };
-        let mut claims = self.server.with_rng(|rng| config.claims(user, self.now, rng));
+            CertificateConfig { client_lifetime: SIGN_IN_LIFETIME, ..self.hosts.config.certificates };
+        let mut claims = self.hosts.with_rng(|rng| config.claims(user, self.now, rng));
         claims.serial |= Claims::SIGN_IN_BITS;
         self.certify(&claims, request, &[])
     }
 
     fn certify(&self, claims: &Claims, request: Bytes, hosts: &[String]) -> Result<Bytes, Status> {
-        let signed = self.server.env.authority().sign_for_hosts(
+        let signed = self.hosts.env.authority().sign_for_hosts(
             &self.authority,
             &SigningRequest(request),
             claims,
@@ -157,23 +156,22 @@ pub(super) fn no_authority() -> Status {
     Status::new(Code::Unimplemented, "this cluster has no CA in its state")
 }
 
-impl MetaServer {
+impl Leaders {
     /// The leader's state, with every change that was acknowledged before this call.
     pub(crate) async fn confirmed_state(&self) -> Result<(GroupView, State), Status> {
         self.group()?.read(SessionId(0), ReadRequest::KeepAlive).await?;
         self.leading().await.map(|(_, view, state)| (view, state))
     }
+}
 
+impl HostsService {
     pub(super) async fn signer(&self, view: &GroupView, state: &State) -> Result<Signer<'_>, Status> {
         let own = self.identity.server.0;
         state.authority().ok_or_else(no_authority)?;
         let unusable = |why: &str| {
-            Status::new(
-                Code::Unavailable,
-                format!(
-                    "metadata server {own}: {why}; copy master.key from another metadata host, and restart it"
-                ),
-            )
+            Status::unavailable(format!(
+                "metadata server {own}: {why}; copy master.key from another metadata host, and restart it"
+            ))
         };
         let stored = self.master_keys();
         if stored.is_empty() {
@@ -181,27 +179,22 @@ impl MetaServer {
         }
         let (authority, master_key) =
             state.open_authority(self.env.authority(), &stored).map_err(|error| unusable(&error.0))?;
-        let now = self.env.clock().wall();
-        if !self.is_confirmed_time(view, now).await {
+        let now = self.wall();
+        if self.confirmed_time(view, now).await.is_none() {
             probe!("no voter confirms the leader's clock");
             let why = format!(
                 "no other voter answers metadata server {own}, or none agrees with its clock; check the quorum \
                  with `mooseng status`, then the clocks"
             );
-            return Err(Status::new(Code::Unavailable, why));
+            return Err(Status::unavailable(why));
         }
-        Ok(Signer { server: self, authority, master_key, now })
+        Ok(Signer { hosts: self, authority, master_key, now })
     }
 
-    /// Whether another voter has about this time, or none exists. A process with a certificate from the far future
-    /// would take all its peers for expired.
-    async fn is_confirmed_time(&self, view: &GroupView, now: WallTime) -> bool {
-        self.confirmed_time(view, now).await.is_some()
-    }
-
-    /// The earlier of `now` and the time of a voter that confirms it.
+    /// The earlier of `now` and the time of another voter that has about the same, if one exists. A process with a
+    /// certificate from the far future would take all its peers for expired.
     pub(crate) async fn confirmed_time(&self, view: &GroupView, now: WallTime) -> Option<WallTime> {
-        let deadline = self.env.clock().now() + CLOCK_TIMEOUT;
+        let deadline = self.now() + CLOCK_TIMEOUT;
         let mut replies = FuturesUnordered::new();
         for (_, voter) in view.answer.members.iter() {
             if voter.votes() && voter.server != self.identity.server {

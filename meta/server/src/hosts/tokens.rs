@@ -1,22 +1,21 @@
 //! Creates the tokens that operators and brokers ask for.
 
-use super::member_addresses;
-use crate::MetaServer;
+use super::{HostsService, member_addresses};
 use mooseng_core::env::Address;
 use mooseng_core::identity::{Principal, Role};
 use mooseng_meta_state::hosts::{self, Grant, HostCommand, HostRefusal};
 use mooseng_net::hosts::{Token, TokenSecret, random_bytes};
 use mooseng_net::proto::hosts::token_grant::Kind;
 use mooseng_net::proto::hosts::{CreateTokenRequest, TokenGrant};
-use mooseng_net::rpc::{Code, Status};
+use mooseng_net::rpc::Status;
 use std::time::Duration;
 
-impl MetaServer {
+impl HostsService {
     /// Commits an operator's token, and returns it with its secret.
     pub(super) async fn create_token(&self, request: CreateTokenRequest) -> Result<Token, Status> {
         let CreateTokenRequest { grant, uses, lifetime_ms, may } = request;
         let (secret, command) = self.draw_token(grant.unwrap_or_default().try_into()?, uses, lifetime_ms)?;
-        let invalid = |line: &str| Err(Status::new(Code::Invalid, line));
+        let invalid = |line: &str| Err(Status::invalid(line));
         match &command {
             HostCommand::CreateToken { grant: Grant::SignIn(_) | Grant::Brokered { .. }, .. } => {
                 return invalid("grant: users create their own sign-ins; run `mooseng console login`");
@@ -63,7 +62,7 @@ impl MetaServer {
         let (view, state) = self.confirmed_state().await?;
         let signer = self.signer(&view, &state).await?;
         // A request that is refused must cause no log entry.
-        hosts::execute(&mut state.clone(), self.env.clock().wall(), &command)?;
+        hosts::execute(&mut state.clone(), self.wall(), &command)?;
         self.commit_hosts(command).await?;
         let servers = member_addresses(&view).into_iter().map(Address::new).collect();
         Ok(Token { authority: self.env.authority().fingerprint(signer.authority()), secret, servers })

@@ -26,7 +26,7 @@ impl MaintenanceRound<'_> {
     /// Aborts an abandoned restore point, and releases the oldest ones if the disks are nearly full.
     pub(super) async fn release_points(&self) {
         let propose = |step| self.handle.propose(CommandKind::Backup(BackupCommand::Point(step)));
-        if let Some(number) = self.state.abandoned_point(self.server.env.clock().wall()) {
+        if let Some(number) = self.state.abandoned_point(self.server.wall()) {
             let _ = propose(PointCommand::Abort { number }).await;
         }
         let config = &self.server.config.maintenance;

@@ -36,7 +36,7 @@ impl MaintenanceRound<'_> {
             let first = self.state.owned_slots().min().map(|slot| (slot, None));
             self.server.env.spawn("list a bucket", async move {
                 list(&leadership, bucket, first).await;
-                leadership.queues().listings.finish(bucket, leadership.server.env.clock().now());
+                leadership.queues().listings.finish(bucket, leadership.server.now());
             });
         }
     }

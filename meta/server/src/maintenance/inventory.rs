@@ -80,7 +80,7 @@ impl MaintenanceRound<'_> {
             self.server.env.spawn("inventory", async move {
                 let mut effort = Effort::default();
                 effort.is_complete = compare(&leadership, state, server, &mut effort).await.is_some();
-                let now = leadership.server.env.clock().now();
+                let now = leadership.server.now();
                 leadership.queues().inventories.finish(server, effort, stray_wait, now);
             });
         }

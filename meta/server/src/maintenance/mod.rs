@@ -132,7 +132,7 @@ pub(super) async fn run(server: Arc<MetaServer>, group: GroupId) {
         if !server.is_due(group, number) {
             continue;
         }
-        server.close_idle_images(group).await;
+        server.backups.close_idle_images(group).await;
         tables.volume_images().close_idle(&server.env);
         let Ok(handle) = server.replicas.serving(group) else { continue };
         let Ok((view, state)) = handle.copy().await else { continue };
@@ -145,7 +145,7 @@ pub(super) async fn run(server: Arc<MetaServer>, group: GroupId) {
         if !leads(&view) {
             continue;
         }
-        tables.with_registry(|registry| registry.lead_group(group, term, server.env.clock().now()));
+        tables.with_registry(|registry| registry.lead_group(group, term, server.now()));
         let Cursor { leadership, health, lost, unattended } = cursor.get_or_insert_with(|| Cursor {
             leadership: Arc::new(Leadership::new(server.clone(), group, term, handle)),
             health: HealthCursor::default(),
@@ -157,7 +157,7 @@ pub(super) async fn run(server: Arc<MetaServer>, group: GroupId) {
         round.start_inventories();
         round.start_listings();
         round.start_repair();
-        server.maintain_snapshots(round.handle, &round.state, term);
+        server.history.maintain_snapshots(round.handle, &round.state, term);
         if round.state.may_delete_parts() {
             round.start_garbage();
             round.start_strays();
@@ -195,7 +195,7 @@ struct MaintenanceRound<'a> {
 
 impl MaintenanceRound<'_> {
     fn now(&self) -> Instant {
-        self.server.env.clock().now()
+        self.server.now()
     }
 
     /// Runs a job that visits one batch of slices.

@@ -1,7 +1,7 @@
 //! The task that counts the slices which are due for a rewrite, and renews the times of those that mounts have read.
 
 use super::MaintenanceRound;
-use crate::MetaServer;
+use crate::groups::Leaders;
 use mooseng_core::class::Since;
 use mooseng_core::id::{GroupId, SliceId};
 use mooseng_core::namespace::Answer;
@@ -11,7 +11,6 @@ use mooseng_meta_maintenance::workers::BACKLOG_LIFETIME;
 use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::{ClassCommand, CommandKind};
-use mooseng_net::proto::admin::FormatUsage;
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
 
@@ -28,7 +27,7 @@ pub(crate) struct StageTable {
     pub(crate) report: RewriteReport,
 }
 
-impl MetaServer {
+impl Leaders {
     /// Counts the slices of a mount's map as read.
     pub(crate) fn note_map(&self, group: GroupId, answer: &Answer) {
         if let Answer::Map { attr, slices, .. } = answer
@@ -47,20 +46,6 @@ impl MetaServer {
             let free = READS_MAX - read.len();
             read.extend(slices.take(free));
         }
-    }
-
-    pub(crate) fn format_usage(&self, state: &State) -> Vec<FormatUsage> {
-        let stages = self.tables(state.group()).stages();
-        let formats = state.format_totals().map(|(format, total)| FormatUsage {
-            format: format.to_raw(),
-            slices: total.slices,
-            plain_bytes: total.plain,
-            stored_bytes: total.stored,
-            due_bytes: stages.report.due.get(&format).map_or(0, |due| total.plain.min(*due)),
-            inline_slices: total.inline,
-            held_slices: total.held,
-        });
-        formats.collect()
     }
 }
 
@@ -107,7 +92,7 @@ impl MaintenanceRound<'_> {
         if let (false, time) = update.await {
             return time;
         }
-        let time = self.server.confirmed_time(view, self.server.env.clock().wall()).await;
+        let time = self.server.hosts.confirmed_time(view, self.server.wall()).await;
         self.with_planner(move |planner, _| planner.confirm_time(time, now)).await;
         time
     }

@@ -39,11 +39,7 @@ impl MaintenanceRound<'_> {
             let spaces = Vec::from_iter(spaces.filter(|space| space.total > 0));
             let is_informed = now >= registry.started() + FIRST_REPORTS_WITHIN;
             let spaces: &[_] = if is_informed { &spaces } else { &[] };
-            registry.trash.report(
-                GroupId::ROOT,
-                GroupTrash::of(&self.state, self.server.env.clock().wall()),
-                now,
-            );
+            registry.trash.report(GroupId::ROOT, GroupTrash::of(&self.state, self.server.wall()), now);
             registry.trash.update(spaces, parts, config.grace + DELAY_ROUNDS * config.pause, now);
         });
     }
@@ -129,7 +125,7 @@ impl MaintenanceRound<'_> {
 
     /// Only a command advances the group's age, so an idle group needs an empty one before its trash can expire.
     async fn log_time(&self) {
-        let (now, mut clock) = (self.server.env.clock().wall(), self.state.clock().clone());
+        let (now, mut clock) = (self.server.wall(), self.state.clock().clone());
         let idle = Duration::from_nanos(now.0.abs_diff(clock.time().0));
         clock.observe(now, if now > clock.time() { idle } else { Duration::ZERO });
         if idle >= IDLE_MAX || self.state.expired_trash(&clock).next().is_some() {
@@ -149,12 +145,10 @@ impl MaintenanceRound<'_> {
     }
 }
 
-question!(61 => FindEmptyTrash { directories: Vec<InodeId> });
+question!(61 => FindEmptyTrash { directories: Vec<InodeId> } -> Vec<InodeId>);
 
 /// Those of the directories that the group owns, and whose trash is empty.
 impl Question for FindEmptyTrash {
-    type Answer = Vec<InodeId>;
-
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         Ok(self.directories.into_iter().filter(|id| leader.state.has_empty_trash(*id)).collect())
     }

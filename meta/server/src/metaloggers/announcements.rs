@@ -4,7 +4,7 @@ use mooseng_core::identity::Principal;
 use mooseng_core::time::Instant;
 use mooseng_meta_raft::retention::READERS_MAX;
 use mooseng_net::proto::metalogger::{MetaloggerReport, MetaloggerStatus};
-use mooseng_net::rpc::{Code, Status};
+use mooseng_net::rpc::Status;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ struct Announcement {
 pub(super) fn checked(mut report: MetaloggerReport) -> Result<MetaloggerReport, Status> {
     if report.address.len() > TEXT_BYTES_MAX || !report.address.bytes().all(|byte| byte.is_ascii_graphic()) {
         let why = format!("address: use at most {TEXT_BYTES_MAX} ASCII characters without spaces");
-        return Err(Status::new(Code::Invalid, why));
+        return Err(Status::invalid(why));
     }
     report.problems = Vec::from_iter(report.problems.iter().take(PROBLEMS_MAX).cloned());
     report.cursors = Vec::from_iter(report.cursors.iter().take(CURSORS_MAX).cloned());

@@ -7,7 +7,7 @@ use mooseng_core::identity::Principal;
 use mooseng_meta_raft::replica::CommittedEntry;
 use mooseng_meta_raft::retention::entry_memory;
 use mooseng_net::proto::metalogger::{GroupLog, LogEntry, LogPosition, ReadLogRequest};
-use mooseng_net::rpc::{Code, Status};
+use mooseng_net::rpc::Status;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub(super) async fn read(
 ) -> Result<Vec<GroupLog>, Status> {
     let is_valid = |position: &LogPosition| (1..=u32::from(SLOTS)).contains(&position.group);
     if request.groups.len() > usize::from(SLOTS) || !request.groups.iter().all(is_valid) {
-        return Err(Status::new(Code::Invalid, format!("groups: name each once, from 1 to {SLOTS}")));
+        return Err(Status::invalid(format!("groups: name each once, from 1 to {SLOTS}")));
     }
     if (request.cluster, request.generation) != (server.identity.cluster.0, server.known_groups.generation())
     {
@@ -32,7 +32,7 @@ pub(super) async fn read(
     let pair = |position: &LogPosition| (GroupId(position.group.into()), position.after);
     let positions = Vec::from_iter(request.groups.iter().map(pair));
     let wanted = Vec::from_iter(request.groups.iter().filter(|position| position.wants_entries).map(pair));
-    server.retention.lock().hear(reader, &positions, server.env.clock().now());
+    server.retention.lock().hear(reader, &positions, server.now());
     if !positions.is_empty() {
         let _ = timeout(&server.env, WAIT_MAX, until_applied(server, &wanted)).await;
     }

@@ -44,7 +44,7 @@ impl MetaServer {
     /// The metaloggers that `root` has a certificate of, or that this server has heard.
     pub(crate) fn metaloggers(&self, root: &State) -> Vec<MetaloggerStatus> {
         let announcements = self.metalogger_state.announcements();
-        announcements.list(root.metaloggers(), |name| root.is_revoked(name), self.env.clock().now())
+        announcements.list(root.metaloggers(), |name| root.is_revoked(name), self.now())
     }
 
     fn member_addresses(&self) -> Vec<String> {
@@ -62,7 +62,7 @@ impl MetaServer {
 
 async fn keep_retention_tidy(server: Arc<MetaServer>) {
     loop {
-        server.tidy_retention(server.env.clock().now());
+        server.tidy_retention(server.now());
         sleep(&server.env, TIDY_PAUSE).await;
     }
 }
@@ -90,7 +90,7 @@ impl Metaloggers for MetaloggersService {
             members: server.member_addresses(),
             last_group,
             removed_groups: (1..=last_group).filter(is_removed).collect(),
-            notes: request.notes.map(|position| server.notes_since(position)),
+            notes: request.notes.map(|position| server.notes.notes_since(position)),
         })
     }
 
@@ -102,7 +102,7 @@ impl Metaloggers for MetaloggersService {
         let server = &self.server;
         let sender = call.claims()?;
         let report = announcements::checked(convert::required("report", request.report)?)?;
-        let now = server.env.clock().now();
+        let now = server.now();
         let is_due = server.metalogger_state.announcements().insert(&sender.principal, report, now);
         if is_due && let Ok((_, _, root)) = server.leading().await {
             // The cluster may not have issued the certificate. Its record keeps a dead metalogger in the list.
@@ -113,7 +113,7 @@ impl Metaloggers for MetaloggersService {
                 let principal = sender.principal.clone();
                 let command = HostCommand::Certify { principal, expires: sender.validity.not_after, steps };
                 // A later announcement repeats what has failed.
-                let _ = server.commit_hosts(command).await;
+                let _ = server.hosts.commit_hosts(command).await;
             }
         }
         let revoked = server.admission.revoked.list_unless_known(request.revoked_count);

@@ -1,6 +1,6 @@
 //! Finds the hosted group that a client's request is for.
 
-use crate::MetaServer;
+use crate::groups::Leaders;
 use mooseng_core::id::GroupId;
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_net::convert;
@@ -9,7 +9,7 @@ use mooseng_net::rpc::{Code, Status};
 use mooseng_net::slot_map::SlotMap;
 use std::sync::Arc;
 
-impl MetaServer {
+impl Leaders {
     pub(crate) fn slot_map(&self) -> Arc<SlotMap> {
         // The table is read afterwards, so it names none of these.
         let closed = self.known_groups.closed();

@@ -3,17 +3,18 @@
 //! Only the lender knows where the parts are. No server caches its answers, so a client that misses a part gets the
 //! new location with its next map, as for any other slice.
 
-use crate::MetaServer;
-use crate::groups::{Leader, Proto, Question, question, stay};
+use crate::groups::{Leader, Leaders, Proto, Question, question, stay};
+use crate::keys::DataKeys;
 use futures::future::try_join_all;
 use mooseng_core::env::timeout;
-use mooseng_core::id::{GroupId, SliceId};
+use mooseng_core::id::{GroupId, InodeId, SliceId};
 use mooseng_core::namespace::{Answer, FileExtent, SliceInfo};
 use mooseng_core::probe;
 use mooseng_net::convert;
 use mooseng_net::proto::namespace as wire;
 use mooseng_net::rpc::Status;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Max wait for a lender without which the map is only shorter. A client gives up an attempt after 300 ms.
@@ -39,7 +40,13 @@ fn shorten(extents: &mut Vec<FileExtent>, slices: &mut Vec<SliceInfo>) -> Option
     Some(end)
 }
 
-impl MetaServer {
+#[derive(Clone)]
+pub(crate) struct Locations {
+    pub(crate) leaders: Arc<Leaders>,
+    pub(crate) keys: DataKeys,
+}
+
+impl Locations {
     /// Completes the map of a range that begins at `offset`. Only its first byte must be located, because clients
     /// ask for more than they read, and query the rest of a short map again.
     pub(crate) async fn complete_map(&self, offset: u64, answer: &mut Answer) -> Result<(), Status> {
@@ -47,7 +54,7 @@ impl MetaServer {
         let required = usize::from(extents.first().is_some_and(|first| first.offset <= offset));
         self.locate(extents, required, slices).await?;
         *end = shorten(extents, slices).unwrap_or(*end);
-        self.open_slices(slices)
+        self.keys.open_slices(slices)
     }
 
     /// Adds the missing slices of at least the first `required` extents. After an error, the caller must begin with
@@ -62,7 +69,7 @@ impl MetaServer {
         let mut missing = BTreeSet::new();
         for (at, extent) in extents.iter().enumerate() {
             if !has(slices, extent.slice) && missing.insert(extent.slice) {
-                let lender = self.known_groups.slots().table.owner(extent.slice.slot());
+                let lender = self.owner_of(extent.slice.slot());
                 let question = questions.entry(lender).or_default();
                 question.slices.push(extent.slice);
                 question.is_required |= at < required;
@@ -94,19 +101,43 @@ impl MetaServer {
         }
         Ok(timeout(&self.env, OPTIONAL_WAIT, call).await.ok().and_then(Result::ok).unwrap_or_default())
     }
+
+    /// Fails if the key of the data at this offset is destroyed. Their reader must not wait for a worker to copy them.
+    pub(crate) async fn refuse_erased(
+        &self,
+        group: GroupId,
+        file: InodeId,
+        offset: u64,
+    ) -> Result<(), Status> {
+        let keyring = self.keyring();
+        if !keyring.keys.has_destroyed() {
+            return Ok(());
+        }
+        let (_, state) = self.replicas.serving(group)?.copy().await?;
+        let extents = Vec::from_iter(state.extents_in(file, offset, offset.saturating_add(1)));
+        let mut slices =
+            Vec::from_iter(extents.iter().filter_map(|extent| state.resolve_slice(extent.slice)));
+        self.locate(&extents, extents.len(), &mut slices).await?;
+        match slices
+            .iter()
+            .filter_map(|info| info.format.key)
+            .find(|version| keyring.keys.is_destroyed(*version))
+        {
+            Some(version) => Err(Status::invalid(format!("the data are erased with key version {version}"))),
+            None => Ok(()),
+        }
+    }
 }
 
 type Located = Vec<Proto<wire::SliceInfo>>;
 
-question!(62 => Locate { slices: Vec<SliceId> });
+question!(62 => Locate { slices: Vec<SliceId> } -> Located);
 
 /// Those of the slices that are live in this group, under their first IDs. They count as read.
 impl Question for Locate {
-    type Answer = Located;
-
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         let slices = self.slices.iter().map(|slice| leader.state.first_id(*slice));
-        leader.server.note_reads(leader.group, slices.clone());
+        leader.leaders.note_reads(leader.group, slices.clone());
         let live = slices.filter_map(|slice| leader.state.resolve_slice(slice));
         Ok(live.map(|info| Proto(convert::put_slice_info(&info))).collect())
     }

@@ -4,13 +4,13 @@ mod ahead;
 mod dispatch;
 mod locations;
 
-pub(crate) use locations::Locate;
+pub(crate) use locations::{Locate, Locations};
 
 use super::exports::{no_export, requester};
 use crate::MetaServer;
-use crate::volumes::{given_plan, with_terms};
+use crate::volumes::{VolumeSafety, given_plan, with_terms};
 use futures::TryFutureExt;
-use mooseng_core::id::{SessionId, Slot, VolumeId};
+use mooseng_core::id::{GroupId, SessionId, Slot, VolumeId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{LockKind, Op, Query, Refusal, RequestFate};
 use mooseng_core::telemetry::{SlotUse, Trace};
@@ -21,7 +21,7 @@ use mooseng_meta_service::locks::waits::WaitRequest;
 use mooseng_meta_service::request::{ChangeReply, ClientState, ReadReply, ReadRequest};
 use mooseng_meta_service::sessions::clients::ClientRecord;
 use mooseng_meta_service::sessions::opens::{AttachTarget, OpenUpdate};
-use mooseng_meta_state::backup::generation::{SESSIONS_AHEAD_MIN, SessionOrigin};
+use mooseng_meta_state::backup::generation::SessionOrigin;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::query::ENTRIES_MAX;
 use mooseng_net::convert;
@@ -73,11 +73,12 @@ impl MetadataService {
         }
         let send = |request| read_at(group.clone(), session, request, requester.clone());
         let asked = request.inode_in_volume();
-        let (reply, attach_term) = self.server.until_decided(requester.as_deref(), request, send).await?;
+        let (reply, attach_term) =
+            self.server.reach.until_decided(requester.as_deref(), request, send).await?;
         if let ReadReply::Outcome(outcome, ..) = &reply {
-            self.server.note_request(call, requester.as_deref(), outcome);
+            self.server.notes.note_request(call, requester.as_deref(), outcome);
         }
-        self.server.await_safe_read(&group, asked, &reply, call.deadline).await?;
+        self.server.safety.await_safe_read(&group, asked, &reply, call.deadline).await?;
         Ok((reply, attach_term))
     }
 
@@ -89,7 +90,7 @@ impl MetadataService {
         read: ReadRequest,
     ) -> Result<HoldReply, Status> {
         let requester = requester(call, request.proofs.as_ref())?;
-        let group = self.server.with_session(self.server.named_group(request.group)?, session).await?;
+        let group = self.server.sessions.in_group(request.group, session).await?;
         match self.read(call, group, session, read, requester).await? {
             (ReadReply::Outcome(outcome, index, granted), _) => {
                 let (lease_epoch, leased) = leased(&granted);
@@ -107,7 +108,7 @@ impl MetadataService {
                     ahead: Vec::new(),
                 })
             }
-            _ => Err(self.server.refuse_session(session).await),
+            _ => Err(self.server.sessions.refuse_session(session).await),
         }
     }
 
@@ -202,18 +203,30 @@ fn milliseconds(lifetime: Duration) -> u64 {
 
 pub(super) const REPLACED: &str = "a restore has replaced this server's group; see `mooseng status`";
 
-impl MetaServer {
-    /// The reply for a session that a group does not have. Only its own generation, or a later one, may end a session.
-    pub(super) async fn refuse_session(&self, session: SessionId) -> Status {
-        if session.0 < SESSIONS_AHEAD_MIN {
-            return unknown_session();
-        }
-        let origin = async { Ok(self.group()?.copy().await?.1.session_origin(session)) };
-        match Box::pin(origin).await {
-            Ok(SessionOrigin::Later) => Status::new(Code::Unavailable, REPLACED),
-            Ok(_) => unknown_session(),
-            Err(status) => status,
-        }
+/// The way of a change to its group. Each step repeats the next one as often as it must.
+struct Route<'a> {
+    server: &'a MetaServer,
+    group: GroupId,
+    handle: &'a FileServiceHandle,
+    open: Option<OpenUpdate>,
+}
+
+type Change = (CommandKind, ClientState);
+
+impl Route<'_> {
+    /// Claims the allowances that the change lacks.
+    fn claim_and_send(&self, change: Change) -> impl Future<Output = Result<ChangeReply, Status>> {
+        self.server.quotas.with_allowance(self.group, change, |change| self.pass_gate(change))
+    }
+
+    /// Asks other groups what the gate of the caller's export must know.
+    async fn pass_gate(&self, change: Change) -> Result<ChangeReply, Status> {
+        let requester = change.1.requester.clone();
+        self.server.reach.until_decided(requester.as_deref(), change, |change| self.send(change)).await
+    }
+
+    fn send(&self, (kind, client): Change) -> impl Future<Output = Result<ChangeReply, Status>> {
+        self.handle.change(kind, client, self.open).err_into()
     }
 }
 
@@ -223,7 +236,7 @@ impl MetadataService {
         match self.server.leading().await?.2.session_origin(predecessor) {
             SessionOrigin::Current => Ok(false),
             SessionOrigin::Earlier => Ok(true),
-            SessionOrigin::Later => Err(Status::new(Code::Unavailable, REPLACED)),
+            SessionOrigin::Later => Err(Status::unavailable(REPLACED)),
         }
     }
 }
@@ -249,7 +262,7 @@ impl Metadata for MetadataService {
         let kind = CommandKind::OpenSession { nonce, caches: request.caches };
         match self.server.group()?.propose(kind).await? {
             (Reply::Session { session }, index) => {
-                self.server.note_session(&call, session);
+                self.server.notes.note_session(&call, session);
                 self.describe(session, call, request.client);
                 let lifetime_ms = milliseconds(self.server.config.files.session_lifetime);
                 let export = requester.and_then(|requester| requester.export()).as_ref().map(Into::into);
@@ -270,13 +283,13 @@ impl Metadata for MetadataService {
     async fn keep_alive(&self, call: Call, request: KeepAliveRequest) -> Result<KeepAliveReply, Status> {
         let session = convert::session("session", request.session)?;
         let (requester, group) = (requester(&call, None)?, self.server.named_group(request.group)?);
-        let group = self.server.with_session(group, session).await?;
+        let group = self.server.sessions.with_session(group, session).await?;
         match read_at(group, session, ReadRequest::KeepAlive, requester).await? {
             (ReadReply::Alive { lifetime, is_client_known }, attach_term) => {
                 let client_known = is_client_known || request.client.is_some();
                 self.describe(session, call, request.client);
                 let lifetime_ms = milliseconds(lifetime);
-                let has_left_all = self.server.note_groups_left(session, request.groups_left);
+                let has_left_all = self.server.layout.note_groups_left(session, request.groups_left);
                 let slot_map =
                     self.server.slot_map_since(if has_left_all { request.slot_map_version } else { 0 });
                 Ok(KeepAliveReply {
@@ -288,7 +301,7 @@ impl Metadata for MetadataService {
                     gaining_groups: self.server.known_groups.gaining_groups(session),
                 })
             }
-            _ => Err(self.server.refuse_session(session).await),
+            _ => Err(self.server.sessions.refuse_session(session).await),
         }
     }
 
@@ -344,29 +357,28 @@ impl Metadata for MetadataService {
         };
         let update = OpenUpdate { session, number: request.hold_number, low_water: request.hold_low_water };
         let open = (may_open && request.hold_number != 0).then_some(update);
-        let group = &self.server.with_session(group?, session).await?;
-        let send = |(kind, client)| group.change(kind, client, open).err_into();
-        let send = |change| self.server.until_decided(requester.as_deref(), change, send);
-        let id = convert::group(request.group);
-        let send = |kind, client| self.server.with_allowance(id, (kind, client), send);
+        let group = &self.server.sessions.with_session(group?, session).await?;
+        let route = Route { server: &self.server, group: convert::group(request.group), handle: group, open };
+        let send = |kind, client| route.claim_and_send((kind, client));
+        let safety = &self.server.safety;
         let done = match volume {
             Some(volume) => {
-                Box::pin(self.server.change_in_volume(group, volume, kind, client, accepts_unsafe, send))
-                    .await?
+                Box::pin(safety.change_in_volume(group, volume, kind, client, accepts_unsafe, send)).await?
             }
             None => send(kind, client).await?,
         };
         if done.reply == Reply::UnknownSession {
-            return Err(self.server.refuse_session(session).await);
+            return Err(self.server.sessions.refuse_session(session).await);
         }
         if let Reply::Outcome { outcome, .. } = &done.reply {
-            self.server.note_request(&call, requester.as_deref(), outcome);
-            self.server.note_limit(&call, uid, outcome);
+            self.server.notes.note_request(&call, requester.as_deref(), outcome);
+            self.server.notes.note_limit(&call, uid, outcome);
         }
         let has_lost_locks = matches!(done.reply, Reply::Outcome { outcome: Err(Refusal::LocksLost), .. });
         let is_unsafe = match volume {
             Some(volume) if accepts_unsafe => {
-                Box::pin(MetaServer::is_unsafe(group, volume, (session, request.sequence), &done.reply)).await
+                Box::pin(VolumeSafety::is_unsafe(group, volume, (session, request.sequence), &done.reply))
+                    .await
             }
             _ => false,
         };
@@ -398,9 +410,9 @@ impl Metadata for MetadataService {
         let QueryRequest { lease_wanted, attrs_wanted, .. } = request;
         let group = self.server.named_group(request.group);
         let requester = requester(&call, request.proofs.as_ref())?;
-        let group = self.server.with_session(group?, session).await?;
+        let group = self.server.sessions.with_session(group?, session).await?;
         if let Query::Space { inode } = query {
-            Box::pin(self.server.learn_limits(convert::group(request.group), inode)).await?;
+            Box::pin(self.server.quotas.learn_limits(convert::group(request.group), inode)).await?;
         }
         let mut siblings = convert::inodes("siblings", request.siblings)?;
         siblings.truncate(ENTRIES_MAX as usize);
@@ -412,7 +424,7 @@ impl Metadata for MetadataService {
                     && let Ok(answer) = &mut outcome
                 {
                     self.server.note_map(convert::group(request.group), answer);
-                    Box::pin(self.server.complete_map(offset, answer)).await?;
+                    Box::pin(self.server.locations.complete_map(offset, answer)).await?;
                 }
                 let proofs = requester.and_then(|requester| requester.prove_reply(&outcome, &granted.attrs));
                 let attach_wanted = attach_term != 0;
@@ -431,15 +443,16 @@ impl Metadata for MetadataService {
                 })
             }
             (ReadReply::Mixed { inode, offset }, _) => {
-                Box::pin(self.server.refuse_erased(convert::group(request.group), inode, offset)).await?;
-                let now = self.server.env.clock().now();
+                Box::pin(self.server.locations.refuse_erased(convert::group(request.group), inode, offset))
+                    .await?;
+                let now = self.server.now();
                 let planner = &self.server.tables(convert::group(request.group)).planner;
                 planner.lock().unwrap_or_else(PoisonError::into_inner).demand(inode, offset, now);
                 Err(Status::overloaded(
                     "a chunk server must first copy the data out of a slice with other data",
                 ))
             }
-            _ => Err(self.server.refuse_session(session).await),
+            _ => Err(self.server.sessions.refuse_session(session).await),
         }
     }
 
@@ -488,7 +501,7 @@ impl Metadata for MetadataService {
         let requester = requester(&call, request.proofs.as_ref())?;
         let group = self.server.named_group(request.group)?;
         match self
-            .read(&call, self.server.with_session(group, session).await?, session, read, requester)
+            .read(&call, self.server.sessions.with_session(group, session).await?, session, read, requester)
             .await?
         {
             (ReadReply::Outcome(outcome, ..), _) => {
@@ -497,7 +510,7 @@ impl Metadata for MetadataService {
                 }
                 Ok(WaitForLockReply { outcome: Some((&outcome).into()) })
             }
-            _ => Err(self.server.refuse_session(session).await),
+            _ => Err(self.server.sessions.refuse_session(session).await),
         }
     }
 
@@ -519,7 +532,7 @@ impl Metadata for MetadataService {
             claims: request.claiming.then_some(claims),
         };
         let requester = requester(&call, request.proofs.as_ref())?;
-        let group = self.server.with_session(self.server.named_group(request.group)?, session).await?;
+        let group = self.server.sessions.in_group(request.group, session).await?;
         match self.read(&call, group, session, ReadRequest::Recalls(poll), requester).await? {
             (ReadReply::Recalls(recalls, status, lock_epochs), attach_term) => {
                 let inodes = recalls.inodes.iter().map(|inode| inode.raw()).collect();
@@ -538,7 +551,7 @@ impl Metadata for MetadataService {
                     lock_epochs: put_lock_epochs(lock_epochs),
                 })
             }
-            _ => Err(self.server.refuse_session(session).await),
+            _ => Err(self.server.sessions.refuse_session(session).await),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Claims allowances for the changes that wait for one. The rules are in `meta/state/src/quota/allowance.rs`.
 
+use super::Quotas;
 use super::borders::{Announce, RoundPhase, Vacate};
-use crate::MetaServer;
 use futures::channel::oneshot;
 use futures::future::{FutureExt, Shared, join};
 use mooseng_core::env::{Env, sleep, timeout};
@@ -14,7 +14,6 @@ use mooseng_meta_state::command::Reply;
 use mooseng_meta_state::quota::{BorderCommand, Claim, Delivery, Restrictions, Shortage};
 use mooseng_net::rpc::Status;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a change waits here. A client's attempt lasts a little longer, and is then repeated.
@@ -83,10 +82,10 @@ struct Wait {
     extension: Duration,
 }
 
-impl MetaServer {
+impl Quotas {
     /// Sends a change to its group, and sends it again once it has the allowances that it needs.
     pub(crate) async fn with_allowance<R: Clone, F: Future<Output = Result<ChangeReply, Status>>>(
-        self: &Arc<Self>,
+        &self,
         group: GroupId,
         change: R,
         send: impl Fn(R) -> F,
@@ -103,7 +102,7 @@ impl MetaServer {
 
     /// The restrictions of these groups. Unlike an allowance, credit does not age, so all leaders must learn of them.
     pub(crate) fn restrictions_of<'a>(&self, states: impl Iterator<Item = &'a State>) -> Restrictions {
-        let now = self.env.clock().now();
+        let now = self.now();
         let mut all = Restrictions::default();
         for state in states {
             let Restrictions { scarce, moving } =
@@ -115,7 +114,7 @@ impl MetaServer {
     }
 
     /// Lets a group learn of all quotas over one of its inodes.
-    pub(crate) async fn learn_limits(self: &Arc<Self>, group: GroupId, inode: InodeId) -> Result<(), Status> {
+    pub(crate) async fn learn_limits(&self, group: GroupId, inode: InodeId) -> Result<(), Status> {
         let mut wait = Wait::default();
         loop {
             let claims = self.led_state(group).await?.claims_for_limits(inode);
@@ -130,7 +129,7 @@ impl MetaServer {
 
     /// Claims what this group needs to grant another's claims. `None` if the delivery is not to be logged.
     pub(super) async fn prepare_grants(
-        self: &Arc<Self>,
+        &self,
         group: GroupId,
         delivery: &Delivery,
         may_wait: bool,
@@ -141,8 +140,8 @@ impl MetaServer {
             if !state.is_news(delivery) {
                 return Ok(None);
             }
-            let restrictions = self.tables(group).claims().restrictions(&state, self.env.clock().now());
-            let shortages = state.shortages_for(delivery, &restrictions, self.env.clock().wall());
+            let restrictions = self.tables(group).claims().restrictions(&state, self.now());
+            let shortages = state.shortages_for(delivery, &restrictions, self.wall());
             shortages.iter().for_each(|shortage| drop(self.relieve(group, shortage)));
             let Some(first) = shortages.first() else { return Ok(Some(restrictions)) };
             // A ceiling and an allowance take two claims. Further retries are the sender's, or they would multiply.
@@ -154,14 +153,14 @@ impl MetaServer {
 
     /// Returns whether another attempt may succeed now.
     async fn await_relief(
-        self: &Arc<Self>,
+        &self,
         group: GroupId,
         shortage: &Shortage,
         wait: &mut Wait,
     ) -> Result<bool, Status> {
-        let end = *wait.end.get_or_insert(self.env.clock().now() + WAIT_MAX);
+        let end = *wait.end.get_or_insert(self.now() + WAIT_MAX);
         while let (Some(claimed), Shortage::Claims(claims)) = (self.relieve(group, shortage), shortage) {
-            let left = end.since(self.env.clock().now());
+            let left = end.since(self.now());
             let ended = join(claimed, sleep(&self.env, wait.pause.min(left)));
             if left.is_zero() || timeout(&self.env, left + wait.extension, ended).await.is_err() {
                 break;
@@ -176,7 +175,7 @@ impl MetaServer {
     }
 
     /// Acts on the shortages that the groups report. A change's call may have timed out, or not know of them yet.
-    pub(crate) async fn relieve_reported(self: Arc<Self>) {
+    pub(crate) async fn relieve_reported(self) {
         loop {
             for (group, shortage) in self.known_groups.take_shortages().await {
                 drop(self.relieve(group, &shortage));
@@ -185,20 +184,18 @@ impl MetaServer {
     }
 
     /// Takes the next step against a shortage. `None` if it lasts until a later round.
-    fn relieve(self: &Arc<Self>, group: GroupId, shortage: &Shortage) -> Option<ClaimEnd> {
+    fn relieve(&self, group: GroupId, shortage: &Shortage) -> Option<ClaimEnd> {
         let tables = self.tables(group);
         let mut table = tables.claims();
-        let server = self.clone();
+        let quotas = self.clone();
         match shortage.clone() {
-            Shortage::Reserved(quota) => {
-                _ = table.scarce_until.insert(quota, self.env.clock().now() + RESTRICTED_FOR)
-            }
+            Shortage::Reserved(quota) => _ = table.scarce_until.insert(quota, self.now() + RESTRICTED_FOR),
             Shortage::Below(directory) => {
                 if table.vacated.len() < RESTRICTED_MAX && table.vacated.insert(directory) {
                     self.env.spawn("directory vacated", async move {
-                        server.vacate(group, directory).await;
-                        sleep(&server.env, VACATE_PAUSE).await;
-                        server.tables(group).claims().vacated.remove(&directory);
+                        quotas.vacate(group, directory).await;
+                        sleep(&quotas.env, VACATE_PAUSE).await;
+                        quotas.tables(group).claims().vacated.remove(&directory);
                     });
                 }
             }
@@ -207,8 +204,8 @@ impl MetaServer {
                 let end = table.in_flight.entry(key).or_insert_with(|| {
                     let (running, end) = oneshot::channel();
                     self.env.spawn("allowance claimed", async move {
-                        let _ = server.pursue(group, claims).await;
-                        server.tables(group).claims().in_flight.remove(&key);
+                        let _ = quotas.pursue(group, claims).await;
+                        quotas.tables(group).claims().in_flight.remove(&key);
                         drop(running);
                     });
                     end.shared()
@@ -220,7 +217,7 @@ impl MetaServer {
     }
 
     /// Stops new allowances below a directory, and ends the old ones.
-    async fn vacate(self: &Arc<Self>, group: GroupId, directory: InodeId) -> Option<()> {
+    async fn vacate(&self, group: GroupId, directory: InodeId) -> Option<()> {
         let state = self.led_state(group).await.ok()?;
         let owner = state.owner_of(directory);
         let old_version = state.quota_version();
@@ -237,11 +234,11 @@ impl MetaServer {
 
     /// A group answers without a grant if its own claim takes too long. By then the change has stopped waiting here, so
     /// nothing else would fetch the allowance before its next attempt has failed, too.
-    async fn pursue(self: &Arc<Self>, group: GroupId, mut claims: Vec<Claim>) -> Result<(), Status> {
+    async fn pursue(&self, group: GroupId, mut claims: Vec<Claim>) -> Result<(), Status> {
         for _ in 0..SLOW_ATTEMPTS_MAX {
-            let start = self.env.clock().now();
+            let start = self.now();
             self.claim(group, claims.clone()).await?;
-            if self.env.clock().now().since(start) < WAIT_MAX {
+            if self.now().since(start) < WAIT_MAX {
                 break;
             }
             let state = self.led_state(group).await?;
@@ -253,7 +250,7 @@ impl MetaServer {
         Ok(())
     }
 
-    async fn claim(self: &Arc<Self>, group: GroupId, mut claims: Vec<Claim>) -> Result<(), Status> {
+    async fn claim(&self, group: GroupId, mut claims: Vec<Claim>) -> Result<(), Status> {
         // Earlier batches for the same slots must end first.
         self.deliver_for(group, &claims, &claims).await?;
         let state = self.led_state(group).await?;
@@ -266,12 +263,7 @@ impl MetaServer {
         Ok(())
     }
 
-    async fn deliver_for(
-        self: &Arc<Self>,
-        group: GroupId,
-        claims: &[Claim],
-        queued: &[Claim],
-    ) -> Result<(), Status> {
+    async fn deliver_for(&self, group: GroupId, claims: &[Claim], queued: &[Claim]) -> Result<(), Status> {
         let slots = BTreeSet::from_iter(claims.iter().map(|claim| claim.directory().slot()));
         let deliveries = self.led_state(group).await?.deliveries(slots, self.page_max());
         self.deliver_batches(group, deliveries, queued).await;

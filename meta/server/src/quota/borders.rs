@@ -1,9 +1,9 @@
 //! Sends each group's differences of totals to the other leaders, in rounds. The rules are in
 //! `meta/state/src/quota/border.rs`.
 
-use crate::MetaServer;
+use super::Quotas;
 use crate::groups::{
-    CALL_TIMEOUT, Leader, Leadership, Question, answer, put_question, question, read_answer,
+    CALL_TIMEOUT, Leader, Leaders, Leadership, Question, answer, put_question, question, read_answer,
 };
 use futures::future::{join, join_all};
 use mooseng_core::env::{sleep, timeout};
@@ -13,7 +13,6 @@ use mooseng_meta_state::quota::{BorderCommand, Claim, Delivery, Receipts};
 use mooseng_net::proto::groups::GroupsClient;
 use mooseng_net::rpc::Status;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 const PAUSE: Duration = Duration::from_millis(250);
@@ -35,28 +34,24 @@ pub(super) enum RoundPhase {
     },
 }
 
-pub(crate) async fn run(server: Arc<MetaServer>) {
+pub(crate) async fn run(quotas: Quotas) {
     let mut updates_caps = false;
     for round in 0.. {
-        sleep(&server.env, PAUSE).await;
-        let Some((_, root)) = server.copy_root().await else { continue };
+        sleep(&quotas.env, PAUSE).await;
+        let Some((_, root)) = quotas.copy_root().await else { continue };
         if root.has_had_owner_quotas() && !updates_caps {
             updates_caps = true;
-            server.env.spawn("caps updated", super::owners::run(server.clone()));
+            quotas.env.spawn("caps updated", super::owners::run(quotas.clone()));
         }
         let version = root.quota_version();
         drop(root);
-        server.start_rounds(round, version).await;
+        quotas.start_rounds(round, version).await;
     }
 }
 
-impl MetaServer {
+impl Quotas {
     pub(super) fn page_max(&self) -> usize {
         (self.payload_bytes_max() / DIRECTORY_BYTES).clamp(1, PAGE_MAX)
-    }
-
-    pub(super) async fn led_state(&self, group: GroupId) -> Result<State, Status> {
-        Ok(self.leading_group(group, self.replica(group)?).await?.2)
     }
 
     pub(super) async fn log_border(&self, group: GroupId, command: BorderCommand) -> Result<(), Status> {
@@ -65,13 +60,13 @@ impl MetaServer {
     }
 
     /// Starts a round in the groups that this server leads. `turn` selects among the quiescent ones.
-    pub(super) async fn start_rounds(self: &Arc<Self>, turn: u64, version: u64) {
+    pub(super) async fn start_rounds(&self, turn: u64, version: u64) {
         let groups = self.due_groups(turn).into_iter().chain([GroupId::ROOT]);
         join_all(groups.map(|group| self.start_round(group, version))).await;
     }
 
     /// Each round is a task, so that a slow group delays no other.
-    async fn start_round(self: &Arc<Self>, group: GroupId, version: u64) {
+    async fn start_round(&self, group: GroupId, version: u64) {
         let Ok(state) = self.led_state(group).await else { return };
         let tables = self.tables(group);
         let idle = RoundPhase::Idle { applied: state.applied(), version };
@@ -87,23 +82,23 @@ impl MetaServer {
             return;
         }
         tables.claims().round = RoundPhase::Running;
-        let server = self.clone();
+        let quotas = self.clone();
         self.env.spawn("differences sent", async move {
             let announce = async {
                 if let Some(index) = unannounced
-                    && server.call_leader(GroupId::ROOT, Announce).await.is_some()
+                    && quotas.call_leader(GroupId::ROOT, Announce).await.is_some()
                 {
-                    let _ = server.log_border(group, BorderCommand::Announced { index }).await;
+                    let _ = quotas.log_border(group, BorderCommand::Announced { index }).await;
                 }
             };
             // The next round repeats what has failed.
-            let _ = join(server.send_differences(group, command), announce).await;
-            server.tables(group).claims().round = RoundPhase::Due;
+            let _ = join(quotas.send_differences(group, command), announce).await;
+            quotas.tables(group).claims().round = RoundPhase::Due;
         });
     }
 
     async fn send_differences(
-        self: &Arc<Self>,
+        &self,
         group: GroupId,
         mut command: Option<BorderCommand>,
     ) -> Result<(), Status> {
@@ -130,7 +125,7 @@ impl MetaServer {
     /// Sends batches, and logs their receipts. Returns the receivers for which that has failed.
     /// The `queued` claims wait for the end of these batches.
     pub(super) async fn deliver_batches(
-        self: &Arc<Self>,
+        &self,
         group: GroupId,
         deliveries: Vec<(GroupId, Delivery)>,
         queued: &[Claim],
@@ -150,11 +145,7 @@ impl MetaServer {
     }
 
     /// Calls only the server that is known to lead, or else this one.
-    pub(super) async fn call_leader<Q: Question>(
-        self: &Arc<Self>,
-        receiver: GroupId,
-        question: Q,
-    ) -> Option<Q::Answer> {
+    pub(super) async fn call_leader<Q: Question>(&self, receiver: GroupId, question: Q) -> Option<Q::Answer> {
         let asked = &put_question(&question, receiver, self.known_groups.generation());
         let leader = match receiver {
             GroupId::ROOT => self.copy_root().await?.0.leader.and_then(|(_, address)| address),
@@ -163,38 +154,43 @@ impl MetaServer {
         let call = |client: GroupsClient, deadline| async move { client.ask_leader(asked, deadline).await };
         let reply = match leader {
             Some(leader) => self.ask_any(vec![leader], call, |_| true).await?,
-            None => timeout(&self.env, CALL_TIMEOUT, answer(self, asked)).await.ok()?.ok()?,
+            None => timeout(&self.env, CALL_TIMEOUT, answer(&self.leaders, asked)).await.ok()?.ok()?,
         };
         read_answer(&reply).ok()
     }
 }
 
-question!(70 => Deliver { delivery: Delivery, may_wait: bool });
+impl Leaders {
+    pub(crate) async fn led_state(&self, group: GroupId) -> Result<State, Status> {
+        Ok(self.leading_group(group, self.replica(group)?).await?.2)
+    }
+}
+
+question!(70 => Deliver { delivery: Delivery, may_wait: bool } -> Receipts);
 
 /// Carries differences of totals, and claims. Unless it `may_wait`, the receiver grants only what it has now: another
 /// claim needs the slot of a batch. If that claim is for an ancestor, the receiver would wait for it in turn.
 impl Question for Deliver {
     const LEADERSHIP: Leadership = Leadership::Assumed;
-    type Answer = Receipts;
 
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        let quotas = Quotas { leaders: leader.leaders.clone() };
         let Self { delivery, may_wait } = self;
-        let Leader { server, group, state, .. } = leader;
+        let Leader { leaders, group, state, .. } = leader;
         drop(state);
-        if let Some(restrictions) = server.prepare_grants(group, &delivery, may_wait).await? {
+        if let Some(restrictions) = quotas.prepare_grants(group, &delivery, may_wait).await? {
             let command = BorderCommand::Deliver { delivery: delivery.clone(), restrictions };
-            server.log_border(group, command).await?;
+            quotas.log_border(group, command).await?;
         }
-        Ok(server.led_state(group).await?.receipts_for(&delivery, server.payload_bytes_max()))
+        Ok(leaders.led_state(group).await?.receipts_for(&delivery, leaders.payload_bytes_max()))
     }
 }
 
-question!(71 => Announce);
+question!(71 => Announce -> ());
 
 /// The root group raises the quota version.
 impl Question for Announce {
     const LEADERSHIP: Leadership = Leadership::Assumed;
-    type Answer = ();
 
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         leader.handle.propose(BorderCommand::Announce.into()).await?;
@@ -202,15 +198,18 @@ impl Question for Announce {
     }
 }
 
-question!(72 => Vacate { directory: InodeId });
+question!(72 => Vacate { directory: InodeId } -> ());
 
 /// A rename waits for the allowances below this directory, so its group grants no new ones.
 impl Question for Vacate {
     const LEADERSHIP: Leadership = Leadership::Assumed;
-    type Answer = ();
 
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
-        leader.server.tables(leader.group).claims().vacate(&leader.server.env, &leader.state, self.directory);
+        leader.leaders.tables(leader.group).claims().vacate(
+            &leader.leaders.env,
+            &leader.state,
+            self.directory,
+        );
         Ok(())
     }
 }

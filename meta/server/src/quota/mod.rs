@@ -6,3 +6,11 @@ mod owners;
 
 pub(crate) use borders::{Announce, Deliver, Vacate};
 pub(crate) use owners::{ExchangeCaps, ListOwners};
+
+use crate::groups::Leaders;
+use std::sync::Arc;
+
+#[derive(Clone)]
+pub(crate) struct Quotas {
+    pub(crate) leaders: Arc<Leaders>,
+}

@@ -1,6 +1,6 @@
 //! Carries the caps of users and groups between the leaders, and answers the operator's calls about them.
 
-use crate::MetaServer;
+use super::Quotas;
 use crate::groups::{Leader, Leadership, Question, question};
 use futures::future::join_all;
 use mooseng_core::env::sleep;
@@ -13,7 +13,6 @@ use mooseng_meta_state::command::Reply;
 use mooseng_meta_state::owner_quota::{CapReport, CapUpdate, OwnerCommand, OwnerPage, ReportId};
 use mooseng_net::proto::admin::ListOwnersReply;
 use mooseng_net::rpc::{Code, Status};
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The pause between two rounds, and the one while work is waiting.
@@ -26,18 +25,18 @@ const OWNERS_MAX: usize = 2_048;
 /// For how long a listing is repeated while slots are between two groups.
 const LIST_WAIT_MAX: Duration = Duration::from_millis(400);
 
-pub(super) async fn run(server: Arc<MetaServer>) {
+pub(super) async fn run(quotas: Quotas) {
     loop {
-        server.update_caps().await;
-        sleep(&server.env, PAUSE).await;
+        quotas.update_caps().await;
+        sleep(&quotas.env, PAUSE).await;
     }
 }
 
-impl MetaServer {
+impl Quotas {
     /// Runs rounds until this server no longer leads the root group.
-    async fn update_caps(self: &Arc<Self>) {
+    async fn update_caps(&self) {
         let mut planner = CapPlanner::default();
-        let mut corrected_at = self.env.clock().now();
+        let mut corrected_at = self.now();
         while let Ok(groups) = self.led_state(GroupId::ROOT).await.map(|root| groups_of(&root)) {
             let mut calls = Vec::new();
             for group in &groups {
@@ -45,12 +44,12 @@ impl MetaServer {
                 calls.push(self.call_leader(*group, ExchangeCaps { known, updates }));
             }
             let reports = join_all(calls).await;
-            if self.env.clock().now() >= corrected_at + CORRECTION_PERIOD {
-                corrected_at = self.env.clock().now();
+            if self.now() >= corrected_at + CORRECTION_PERIOD {
+                corrected_at = self.now();
                 planner.correct_all();
             }
             let reports = groups.into_iter().zip(reports).collect();
-            let is_busy = planner.end_round(reports, self.env.clock().wall(), self.page_max());
+            let is_busy = planner.end_round(reports, self.wall(), self.page_max());
             sleep(&self.env, if is_busy { BUSY_PAUSE } else { PAUSE }).await;
         }
     }
@@ -66,12 +65,12 @@ impl MetaServer {
             }
             other => return Err(Status::new(Code::Internal, format!("unexpected result {other:?}"))),
         };
-        Err(Status::new(Code::Invalid, format!("{owner}: {line}")))
+        Err(Status::invalid(format!("{owner}: {line}")))
     }
 
     /// Answers without silent groups, so that the operator can still see and change the limits.
-    pub(crate) async fn list_owners(self: &Arc<Self>, first: Owner) -> Result<ListOwnersReply, Status> {
-        let end = self.env.clock().now() + LIST_WAIT_MAX;
+    pub(crate) async fn list_owners(&self, first: Owner) -> Result<ListOwnersReply, Status> {
+        let end = self.now() + LIST_WAIT_MAX;
         loop {
             let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
             let mut calls = Vec::new();
@@ -83,7 +82,7 @@ impl MetaServer {
             let mut pages = join_all(calls).await;
             pages.insert(0, Some(root.owner_page(first, OWNERS_MAX)));
             let (owners, is_whole) = join_pages(pages.into_iter().flatten(), OWNERS_MAX);
-            if is_whole || self.env.clock().now() >= end {
+            if is_whole || self.now() >= end {
                 return Ok(ListOwnersReply { is_partial: !is_whole, ..listing(&root, owners) });
             }
             sleep(&self.env, BUSY_PAUSE).await;
@@ -108,29 +107,26 @@ fn listing(root: &State, mut owners: Vec<(Owner, OwnerUse)>) -> ListOwnersReply 
     reply
 }
 
-question!(73 => ExchangeCaps { known: ReportId, updates: Vec<CapUpdate> });
+question!(73 => ExchangeCaps { known: ReportId, updates: Vec<CapUpdate> } -> CapReport);
 
 /// Logs these caps, and reports what has changed since `known`. Without updates, it wakes no quiescent group.
 impl Question for ExchangeCaps {
     const LEADERSHIP: Leadership = Leadership::Assumed;
-    type Answer = CapReport;
 
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
-        let Leader { server, group, handle, mut view, mut state } = leader;
+        let Leader { leaders, group, handle, mut view, mut state } = leader;
         if !self.updates.is_empty() {
             handle.propose(OwnerCommand::UpdateCaps(self.updates).into()).await?;
-            (_, view, state) = server.leading_group(group, handle).await?;
+            (_, view, state) = leaders.leading_group(group, handle).await?;
         }
-        Ok(server.tables(group).cap_reporter().report(&state, view.answer.term, self.known, OWNERS_MAX))
+        Ok(leaders.tables(group).cap_reporter().report(&state, view.answer.term, self.known, OWNERS_MAX))
     }
 }
 
-question!(74 => ListOwners { first: Owner });
+question!(74 => ListOwners { first: Owner } -> OwnerPage);
 
 /// A page of the owners, with what they use in this group.
 impl Question for ListOwners {
-    type Answer = OwnerPage;
-
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         Ok(leader.state.owner_page(self.first, OWNERS_MAX))
     }

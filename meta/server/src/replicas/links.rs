@@ -62,7 +62,7 @@ impl MetaServer {
     }
 
     fn review_condition(&self, root: &Members) {
-        let now = self.env.clock().now();
+        let now = self.now();
         self.conditions.lock().review(root, now);
     }
 }

@@ -83,7 +83,7 @@ impl ReplicaTable {
 
     /// Returns the group's handle if its replica is serving.
     pub(super) fn serving(&self, group: GroupId) -> Result<FileServiceHandle, Status> {
-        let unavailable = |why| Err(Status::new(Code::Unavailable, why));
+        let unavailable = |why| Err(Status::unavailable(why));
         match self.get(group) {
             Some(HostedReplica::Serving(handle)) => Ok(handle),
             _ if self.are_replaced() => unavailable(crate::namespace::REPLACED.to_owned()),

@@ -62,11 +62,11 @@ impl Raft for RaftService {
         let answer = match self.server.replicas.get(group) {
             // This server may yet learn of the group, and create its first replica.
             None if group > GroupId::ROOT => {
-                return Err(Status::new(Code::Unavailable, format!("{group} is not known here yet")));
+                return Err(Status::unavailable(format!("{group} is not known here yet")));
             }
             // Its log is not lost: the asker must find the members that have it now.
             Some(HostedReplica::Absent) if was_dropped(&self.server.env, group).await != Ok(false) => {
-                return Err(Status::new(Code::Unavailable, format!("{group} has moved")));
+                return Err(Status::unavailable(format!("{group} has moved")));
             }
             None | Some(HostedReplica::Absent) => InquiryAnswer::without_log(None, ReplicaHealth::Absent),
             Some(HostedReplica::Lost(replica)) => {
@@ -74,7 +74,7 @@ impl Raft for RaftService {
                 InquiryAnswer::without_log(replica, ReplicaHealth::Damaged)
             }
             Some(HostedReplica::Starting) => {
-                return Err(Status::new(Code::Unavailable, format!("{group} is starting")));
+                return Err(Status::unavailable(format!("{group} is starting")));
             }
             Some(HostedReplica::Serving(handle)) => {
                 let (sender, asker) = (sender(&call)?, ReplicaId(request.replica));
@@ -92,11 +92,11 @@ impl Raft for RaftService {
     async fn compare_hash(&self, call: Call, request: StateHash) -> Result<StateHash, Status> {
         let group = GroupId(request.group);
         let sender = sender(&call)?;
-        let theirs = divergence::parse(&request)
-            .ok_or_else(|| Status::new(Code::Invalid, "hash: must have 16 bytes"))?;
+        let theirs =
+            divergence::parse(&request).ok_or_else(|| Status::invalid("hash: must have 16 bytes"))?;
         let handle = self.server.replicas.serving(group)?;
         let own = handle.ask(Lane::Message, |reply| Input::CompareHash { sender, theirs, reply }).await?;
-        let own = own.ok_or_else(|| Status::new(Code::Unavailable, "no state hash for this index"))?;
+        let own = own.ok_or_else(|| Status::unavailable("no state hash for this index"))?;
         Ok(divergence::to_wire(group, own))
     }
 
@@ -127,7 +127,7 @@ impl Raft for RaftService {
         handle.notify(Input::Serving { index });
         let (reader, manifest) = &*open;
         if request.offset >= manifest.bytes {
-            return Err(Status::new(Code::Invalid, "offset: beyond the end of the snapshot"));
+            return Err(Status::invalid("offset: beyond the end of the snapshot"));
         }
         let length = request.bytes_max.clamp(1, PIECE_BYTES_MAX) as usize;
         let piece: Bytes = reader.read_at(request.offset, length).await.map_err(gone)?;

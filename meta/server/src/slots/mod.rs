@@ -3,10 +3,10 @@
 mod source;
 mod target;
 
-use crate::MetaServer;
-use crate::groups::{Leader, Proto, Question, question};
+use crate::groups::{Leader, Leaders, Proto, Question, question};
+use crate::sessions::Sessions;
 use futures::channel::oneshot;
-use mooseng_core::env::sleep;
+use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::{GroupId, SLOTS_WITH_VOLUMES, Slot};
 use mooseng_core::plant;
 use mooseng_meta_maintenance::group_balance::choose_slots;
@@ -19,7 +19,7 @@ use mooseng_net::proto::slot_moves::{
     GroupSize, MoveSlotsReply, MoveSlotsRequest, SlotBalanceReply, SlotBalanceRequest, SlotMoves,
     SlotTransferReply, SlotTransferRequest,
 };
-use mooseng_net::rpc::{Call, Code, Status};
+use mooseng_net::rpc::{Call, Status};
 use mooseng_net::slot_map::put_line;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,18 +31,14 @@ const ORDER_TIME_MAX: Duration = Duration::from_secs(15);
 /// Between two batches, clients get this many times the length of the pause.
 const REST_FACTOR: u32 = 4;
 
-pub(super) fn start(server: &Arc<MetaServer>) {
-    server.env.spawn("moves watched", resume_moves(server.clone()));
-}
-
-async fn resume_moves(server: Arc<MetaServer>) {
+pub(super) async fn resume_moves(moves: SlotMovesService) {
     loop {
-        sleep(&server.env, RESUME_PAUSE).await;
+        sleep(&moves.env, RESUME_PAUSE).await;
         let departing =
-            plant!("interrupted-move-never-ends", server.known_groups.slots().departing(), Vec::new());
+            plant!("interrupted-move-never-ends", moves.known_groups.slots().departing(), Vec::new());
         for group in departing {
-            let resuming = server.clone();
-            server.env.spawn("move resumed", async move {
+            let resuming = moves.clone();
+            moves.env.spawn("move resumed", async move {
                 if let Some(_alone) = resuming.tables(group).moving_slots.try_lock() {
                     // This fails unless the server leads the group. The next round tries again.
                     let _ = resuming.conclude_move(group).await;
@@ -54,29 +50,29 @@ async fn resume_moves(server: Arc<MetaServer>) {
 
 /// Runs moves in a task of their own. A caller that gives up must not prolong their pause.
 async fn detached<T: Send + 'static>(
-    server: &MetaServer,
+    env: &Env,
     moves: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> Result<T, Status> {
     let (sender, receiver) = oneshot::channel();
-    server.env.spawn("slots moved", async move { drop(sender.send(moves.await)) });
+    env.spawn("slots moved", async move { drop(sender.send(moves.await)) });
     receiver.await.unwrap_or_else(|_| Err(Status::not_leader(None)))
 }
 
-question!(90 => Give { order: Proto<GiveSlots> });
+question!(90 => Give { order: Proto<GiveSlots> } -> u32);
 
 /// Carries out an order of the balancer. Returns the number of slots that have moved.
 impl Question for Give {
     const TIMEOUT: Duration = Duration::from_secs(60);
-    type Answer = u32;
 
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
-        let Leader { server, state, .. } = leader;
-        let mover = server.clone();
-        detached(server, async move { Box::pin(mover.give_slots(state, self.order.0)).await }).await
+        let Leader { leaders, state, .. } = leader;
+        let sessions = Sessions { leaders: leaders.clone() };
+        let mover = SlotMovesService { leaders: leaders.clone(), sessions };
+        detached(&leaders.env, async move { Box::pin(mover.give_slots(state, self.order.0)).await }).await
     }
 }
 
-impl MetaServer {
+impl SlotMovesService {
     async fn give_slots(&self, state: State, order: GiveSlots) -> Result<u32, Status> {
         let source = state.group();
         let weigh =
@@ -84,20 +80,16 @@ impl MetaServer {
         let mut chosen = choose_slots(state.owned_slots().map(weigh).collect(), &order);
         drop(state);
         let target = GroupId(order.target);
-        let end = self.env.clock().now() + ORDER_TIME_MAX;
+        let end = self.now() + ORDER_TIME_MAX;
         let is_wanted =
             || self.known_groups.removal(source).is_some() || self.known_groups.slots().is_balancing;
         let mut moved = 0;
-        while !chosen.is_empty()
-            && self.env.clock().now() < end
-            && is_wanted()
-            && self.groups().contains(&target)
-        {
+        while !chosen.is_empty() && self.now() < end && is_wanted() && self.groups().contains(&target) {
             let wanted = chosen.clone();
             let batch =
                 self.move_slots(source, target, move |state, slots_max| select(state, wanted, slots_max));
             // Only this code brings the reason to the root group's leader.
-            let reply = batch.await.map_err(|status| Status::new(Code::Invalid, status.message))?;
+            let reply = batch.await.map_err(|status| Status::invalid(status.message))?;
             if reply.moved.is_empty() {
                 break;
             }
@@ -129,10 +121,10 @@ impl MetaServer {
             return Err(target::is_leaving(target));
         }
         if !self.groups().contains(&target) {
-            return Err(Status::new(
-                Code::Unavailable,
-                format!("group {} is not ready; see `mooseng group ls`", target.0),
-            ));
+            return Err(Status::unavailable(format!(
+                "group {} is not ready; see `mooseng group ls`",
+                target.0
+            )));
         }
         let reply =
             self.move_slots(source, target, move |state, slots_max| select(state, wanted, slots_max)).await?;
@@ -141,30 +133,31 @@ impl MetaServer {
 }
 
 #[derive(Clone)]
-pub(super) struct SlotMovesService {
-    pub(super) server: Arc<MetaServer>,
+pub(crate) struct SlotMovesService {
+    pub(crate) leaders: Arc<Leaders>,
+    pub(crate) sessions: Sessions,
 }
 
 impl SlotMoves for SlotMovesService {
     async fn move_slots(&self, _: Call, request: MoveSlotsRequest) -> Result<MoveSlotsReply, Status> {
-        let server = self.server.clone();
-        detached(&self.server, async move { Box::pin(server.move_wanted(request)).await }).await
+        let mover = self.clone();
+        detached(&self.env, async move { Box::pin(mover.move_wanted(request)).await }).await
     }
 
     async fn balance(&self, _: Call, request: SlotBalanceRequest) -> Result<SlotBalanceReply, Status> {
-        let (handle, _, root) = self.server.confirmed(GroupId::ROOT).await?;
+        let (handle, _, root) = self.confirmed(GroupId::ROOT).await?;
         if let Some(is_on) = request.on {
             handle.propose(SlotCommand::SetBalancing(is_on).into()).await?;
         }
         let groups = root.groups().map(|group| {
-            let GroupWeight { memory, load } = self.server.weight_of(group, &root).unwrap_or_default();
+            let GroupWeight { memory, load } = self.weight_of(group, &root).unwrap_or_default();
             GroupSize { group: group.0, memory_bytes: memory, load }
         });
         Ok(SlotBalanceReply { on: request.on.unwrap_or(root.is_balancing()), groups: groups.collect() })
     }
 
     async fn transfer(&self, _: Call, request: SlotTransferRequest) -> Result<SlotTransferReply, Status> {
-        self.server.check_generation(request.generation)?;
-        Box::pin(self.server.take_transfer(&request)).await
+        self.check_generation(request.generation)?;
+        Box::pin(self.take_transfer(&request)).await
     }
 }

@@ -1,6 +1,7 @@
 //! The leader of a move's source drives the protocol of [`mooseng_meta_state::slots`].
 
-use crate::MetaServer;
+use super::SlotMovesService;
+use crate::groups::Leaders;
 use futures::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::event::Event;
@@ -36,13 +37,9 @@ const TRANSFER_MS_MAX: u64 = 1_600;
 /// A piece may take this many times as long as the one before it.
 const TRANSFER_MARGIN: u32 = 3;
 
-fn unavailable(why: impl Into<String>) -> Status {
-    Status::new(Code::Unavailable, why.into())
-}
-
 /// One attempt at a move, up to its decision.
 struct Sender<'a> {
-    server: &'a MetaServer,
+    moves: &'a SlotMovesService,
     handle: FileServiceHandle,
     id: MoveId,
     target: GroupId,
@@ -56,7 +53,7 @@ struct Sender<'a> {
     timeout_min: Duration,
 }
 
-impl MetaServer {
+impl SlotMovesService {
     /// Moves the slots that `choose` selects, given the source's state and the max number of slots.
     pub(super) async fn move_slots(
         &self,
@@ -65,7 +62,7 @@ impl MetaServer {
         choose: impl FnOnce(&State, usize) -> Batch,
     ) -> Result<MoveSlotsReply, Status> {
         let (handle, _, state) = self.leading_group(source, self.replica(source)?).await?;
-        let busy = || unavailable(format!("group {} is busy with another move", source.0));
+        let busy = || Status::unavailable(format!("group {} is busy with another move", source.0));
         let _alone = self
             .tables(source)
             .moving_slots
@@ -87,7 +84,7 @@ impl MetaServer {
         let (Reply::Done, index) = handle.propose(begin.into()).await? else { return Err(busy()) };
         let (id, registered) = (MoveId { source, index }, BTreeSet::new());
         let sender = Sender {
-            server: self,
+            moves: self,
             handle,
             id,
             target,
@@ -130,7 +127,7 @@ impl MetaServer {
                 SlotTransferRequest { target, command, generation, ..SlotTransferRequest::default() };
             self.transfer(&request, Duration::ZERO).await?;
         }
-        let finished = self.env.clock().now();
+        let finished = self.now();
         probe!("the target has logged the outcome of a move");
         handle.propose(SlotCommand::Forget(id).into()).await?;
         Ok(finished)
@@ -140,16 +137,11 @@ impl MetaServer {
         let (handle, _, state) = self.leading_group(source, self.replica(source)?).await?;
         Ok((
             handle,
-            state.departure().cloned().ok_or_else(|| unavailable("another leader has ended the move"))?,
+            state
+                .departure()
+                .cloned()
+                .ok_or_else(|| Status::unavailable("another leader has ended the move"))?,
         ))
-    }
-
-    /// What surely fits into a log entry.
-    pub(crate) fn payload_bytes_max(&self) -> usize {
-        let journal = &self.config.journal;
-        // The header of a segment takes up to half of it.
-        let append_bytes = journal.batch_bytes_max.min(journal.segment_bytes as usize / 2);
-        self.config.driver.group.entry_bytes_max().min(append_bytes) / 2
     }
 
     /// Repeats a call until the target's leader has logged it. Also returns how long the last attempt took.
@@ -162,16 +154,16 @@ impl MetaServer {
             if limit < timeout_min {
                 continue;
             }
-            let start = self.env.clock().now();
+            let start = self.now();
             let deadline = start + limit;
             if let Ok(Some(result)) =
                 timeout(&self.env, limit, Box::pin(self.try_transfer(request, deadline))).await
             {
-                return Ok((result?, self.env.clock().now().since(start)));
+                return Ok((result?, self.now().since(start)));
             }
             self.env.clock().sleep_until(deadline).await;
         }
-        Err(unavailable(format!(
+        Err(Status::unavailable(format!(
             "group {} does not answer, or is busy with another move or an upgrade",
             request.target
         )))
@@ -206,6 +198,16 @@ impl MetaServer {
     }
 }
 
+impl Leaders {
+    /// What surely fits into a log entry.
+    pub(crate) fn payload_bytes_max(&self) -> usize {
+        let journal = &self.config.journal;
+        // The header of a segment takes up to half of it.
+        let append_bytes = journal.batch_bytes_max.min(journal.segment_bytes as usize / 2);
+        self.config.driver.group.entry_bytes_max().min(append_bytes) / 2
+    }
+}
+
 impl Sender<'_> {
     /// Copies the slots, and releases them. Returns when the pause began.
     async fn run(mut self) -> Result<Instant, Status> {
@@ -216,7 +218,7 @@ impl Sender<'_> {
             probe!("moving slots have changed much during the recall");
             self.catch_up().await?;
         }
-        let paused = self.server.env.clock().now();
+        let paused = self.moves.now();
         let timeout = self.timeout_min.max(PAUSE_TIMEOUT_MIN);
         let view = self.handle.hand_over(self.id, |reply| HandoverStep::Pause { timeout, reply }).await?;
         probe!("slots are frozen for their move");
@@ -224,7 +226,7 @@ impl Sender<'_> {
         let hash = self.hash;
         let released = self.handle.hand_over(self.id, |reply| HandoverStep::Release { hash, reply }).await?;
         if !matches!(released.reply, Reply::SlotsMoved(_)) {
-            return Err(unavailable("the slots have changed during their move"));
+            return Err(Status::unavailable("the slots have changed during their move"));
         }
         probe!("slots are released");
         Ok(paused)
@@ -241,14 +243,14 @@ impl Sender<'_> {
     }
 
     async fn recall_leases(&self) -> Result<HandoverView, Status> {
-        let (env, mut pause) = (&self.server.env, RECALL_PAUSE_MIN);
+        let (env, mut pause) = (&self.moves.env, RECALL_PAUSE_MIN);
         // The leases of a dead client expire before this.
-        let latest = env.clock().now() + self.server.config.files.leases.lease * 2 + Duration::from_secs(1);
+        let latest = env.clock().now() + self.moves.config.files.leases.lease * 2 + Duration::from_secs(1);
         loop {
             match self.handle.hand_over(self.id, HandoverStep::Recall).await? {
                 Some(view) => return Ok(view),
                 None if env.clock().now() >= latest => {
-                    return Err(unavailable(
+                    return Err(Status::unavailable(
                         "a client does not return its leases or directories; see `mooseng session ls`",
                     ));
                 }
@@ -264,11 +266,11 @@ impl Sender<'_> {
         let mut pieces = EditPieces::new(&self.staged, &state.slot_records(&self.batch.slots));
         let bytes = self.piece_bytes_max();
         sessions.is_subset(&self.registered)
-            && self.server.env.compute(bytes, move || pieces.take(bytes)).await.len() < bytes
+            && self.moves.env.compute(bytes, move || pieces.take(bytes)).await.len() < bytes
     }
 
     fn piece_bytes_max(&self) -> usize {
-        limit!(PIECE_BYTES_MAX, 1_000).min(self.server.payload_bytes_max())
+        limit!(PIECE_BYTES_MAX, 1_000).min(self.moves.payload_bytes_max())
     }
 
     /// Brings the target's records and sessions up to date. Returns the number of pieces that this took.
@@ -289,19 +291,20 @@ impl Sender<'_> {
         while !is_complete {
             let edits;
             (edits, pieces) =
-                self.server.env.compute(bytes_max, move || (pieces.take(bytes_max), pieces)).await;
+                self.moves.env.compute(bytes_max, move || (pieces.take(bytes_max), pieces)).await;
             is_complete = edits.len() < bytes_max;
             let request = SlotTransferRequest {
                 target: self.target.0,
-                generation: self.server.known_groups.generation(),
+                generation: self.moves.known_groups.generation(),
                 command: SlotCommand::Stage { id: self.id, level, number: self.pieces, edits }.to_bytes(),
                 sessions: std::mem::take(&mut sessions),
                 extents,
                 inline_bytes,
             };
-            let (reply, took) = self.server.transfer(&request, self.timeout_min).await?;
+            let (reply, took) = self.moves.transfer(&request, self.timeout_min).await?;
             self.timeout_min = (took * TRANSFER_MARGIN).min(Duration::from_millis(TRANSFER_MS_MAX));
-            self.hash = u128::from_bytes(&reply.hash).map_err(|_| unavailable("the target sent no hash"))?;
+            self.hash =
+                u128::from_bytes(&reply.hash).map_err(|_| Status::unavailable("the target sent no hash"))?;
             self.pieces += 1;
             probe!("a piece of moving slots is staged");
         }

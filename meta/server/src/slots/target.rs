@@ -1,6 +1,6 @@
 //! The target of a slot move: it logs the steps that the source's leader sends, and decides nothing.
 
-use crate::MetaServer;
+use super::SlotMovesService;
 use futures::future::join_all;
 use mooseng_core::extent::EXTENT_BYTES;
 use mooseng_core::id::{GroupId, SessionId};
@@ -18,10 +18,10 @@ use mooseng_net::rpc::{Code, Status};
 const REGISTRATIONS_MAX: usize = 64;
 
 pub(super) fn is_leaving(group: GroupId) -> Status {
-    Status::new(Code::Invalid, format!("to: group {} is being removed; choose another", group.0))
+    Status::invalid(format!("to: group {} is being removed; choose another", group.0))
 }
 
-impl MetaServer {
+impl SlotMovesService {
     pub(super) async fn take_transfer(
         &self,
         request: &SlotTransferRequest,
@@ -34,7 +34,7 @@ impl MetaServer {
             }
             Ok(command @ SlotCommand::Stage { .. }) => {
                 let servers = view.answer.members.iter().map(|(_, member)| member.server);
-                let memory = self.known_groups.memory().level_with(servers, self.env.clock().now());
+                let memory = self.known_groups.memory().level_with(servers, self.now());
                 // Commits go on until the slots arrive, so this leaves them a margin.
                 let extents_max = self.config.files.extent_bytes_max / EXTENT_BYTES / 4 * 3;
                 let inline = state.inline_memory().saturating_add(request.inline_bytes);
@@ -44,10 +44,7 @@ impl MetaServer {
                     || used(&state).saturating_add(request.extents) > extents_max
                 {
                     // Callers would retry `NoSpace`, and each attempt begins a move.
-                    return Err(Status::new(
-                        Code::Invalid,
-                        format!("to: group {} {TARGET_IS_FULL}", group.0),
-                    ));
+                    return Err(Status::invalid(format!("to: group {} {TARGET_IS_FULL}", group.0)));
                 }
                 command
             }
@@ -55,7 +52,7 @@ impl MetaServer {
                 return Ok(SlotTransferReply::default());
             }
             Ok(command @ SlotCommand::Finish(_)) => command,
-            _ => return Err(Status::new(Code::Invalid, "command: not a step for the target of a move")),
+            _ => return Err(Status::invalid("command: not a step for the target of a move")),
         };
         // While this copy exists, the entry would have to copy every node that it changes.
         drop(state);
@@ -63,7 +60,7 @@ impl MetaServer {
         match handle.propose(command.into()).await?.0 {
             Reply::Staged(hash) => Ok(SlotTransferReply { hash: hash.to_bytes() }),
             Reply::Done | Reply::SlotsMoved(_) => Ok(SlotTransferReply::default()),
-            _ => Err(Status::new(Code::Unavailable, format!("group {} is busy with another move", group.0))),
+            _ => Err(Status::unavailable(format!("group {} is busy with another move", group.0))),
         }
     }
 
@@ -77,7 +74,7 @@ impl MetaServer {
         for sessions in sessions.chunks(REGISTRATIONS_MAX) {
             let mut calls = Vec::new();
             for session in sessions {
-                calls.push(self.with_session((group, handle.clone()), SessionId(*session)));
+                calls.push(self.sessions.with_session((group, handle.clone()), SessionId(*session)));
             }
             let mut failures = join_all(calls).await.into_iter().filter_map(Result::err);
             failures.find(|status| status.code != Code::UnknownSession).map_or(Ok(()), Err)?;

@@ -2,8 +2,8 @@
 
 use super::calls::{Step, take_step};
 use super::failure::Failure;
-use crate::MetaServer;
 use crate::groups::{Leader, question};
+use crate::snapshots::HistoryService;
 use futures::future::join_all;
 use mooseng_core::history::{SnapshotNumber, View};
 use mooseng_core::id::{GroupId, InodeId};
@@ -11,17 +11,16 @@ use mooseng_meta_maintenance::snapshots::Ancestry;
 use mooseng_meta_state::snapshots::{Ancestors, Catalog, Level};
 use mooseng_net::rpc::Status;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 /// Max directories in one call.
 const LEVELS_MAX: usize = 256;
 
 type Place = (View, InodeId);
 
-impl MetaServer {
+impl HistoryService {
     /// What is above each root at this number.
     pub(super) async fn ancestors_of(
-        self: &Arc<Self>,
+        &self,
         roots: &BTreeSet<InodeId>,
         number: SnapshotNumber,
     ) -> BTreeMap<InodeId, Result<Ancestors, Failure>> {
@@ -46,10 +45,10 @@ impl MetaServer {
         roots.iter().map(|root| (*root, ancestors(root))).collect()
     }
 
-    async fn fetch_levels(self: &Arc<Self>, places: BTreeSet<Place>) -> Vec<(Place, Result<Level, Failure>)> {
+    async fn fetch_levels(&self, places: BTreeSet<Place>) -> Vec<(Place, Result<Level, Failure>)> {
         let mut by_group: BTreeMap<GroupId, Vec<Place>> = BTreeMap::new();
         for place in places {
-            by_group.entry(self.known_groups.slots().table.owner(place.1.slot())).or_default().push(place);
+            by_group.entry(self.owner_of(place.1.slot())).or_default().push(place);
         }
         let mut calls = Vec::new();
         for (group, places) in &by_group {
@@ -61,11 +60,11 @@ impl MetaServer {
     }
 
     async fn fetch_levels_in(
-        self: &Arc<Self>,
+        &self,
         group: GroupId,
         places: Vec<Place>,
     ) -> Vec<(Place, Result<Level, Failure>)> {
-        let reply = take_step(self, group, &ListLevels { places: places.clone() }).await;
+        let reply = take_step(&self.leaders, group, &ListLevels { places: places.clone() }).await;
         let level = |at: usize| {
             let level = reply.as_ref().map_err(Failure::clone)?.get(at).cloned().flatten();
             level.ok_or_else(|| Failure::Delayed("a directory on the path is being moved".into()))
@@ -75,7 +74,7 @@ impl MetaServer {
 
     /// Takes one round of calls for each level of the wanted directories that the cache lacks.
     pub(super) async fn learn_parents(
-        self: &Arc<Self>,
+        &self,
         ancestry: &mut Ancestry,
         failed: &mut BTreeMap<GroupId, Failure>,
     ) {
@@ -98,7 +97,7 @@ impl MetaServer {
 
     /// The snapshots that may contain the directory. `None` if a group does not answer.
     pub(crate) async fn snapshots_above(
-        self: &Arc<Self>,
+        &self,
         catalog: Catalog,
         directory: InodeId,
     ) -> Option<BTreeSet<SnapshotNumber>> {
@@ -109,13 +108,11 @@ impl MetaServer {
     }
 }
 
-question!(132 => ListLevels { places: Vec<Place> });
+question!(132 => ListLevels { places: Vec<Place> } -> Vec<Option<Level>>);
 
 /// The level of each directory, if this group has it.
 impl Step for ListLevels {
-    type Value = Vec<Option<Level>>;
-
-    async fn execute(self, leader: Leader<'_>) -> Result<Self::Value, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         let state = leader.confirm().await?;
         Ok(self.places.into_iter().map(|(view, directory)| state.level_of(view, directory)).collect())
     }

@@ -3,8 +3,8 @@
 
 use super::calls::take_step;
 use super::failure::Failure;
-use crate::MetaServer;
 use crate::barrier::{Barrier, Check, Purpose};
+use crate::snapshots::HistoryService;
 use crate::volumes::RaiseVolume;
 use futures::channel::oneshot;
 use futures::future::{join, join_all};
@@ -17,7 +17,7 @@ use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_state::snapshots::{Catalog, Obstacle, SnapshotCommand, SnapshotRecord, SnapshotRequest};
 use mooseng_meta_state::{Removal, State};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Max snapshots of one attempt, and how many of their commits are in flight.
@@ -119,16 +119,13 @@ fn interrupted() -> Failure {
     Failure::Delayed("the root group's leader has changed".into())
 }
 
-impl MetaServer {
+impl HistoryService {
     pub(super) fn snapshot_queue(&self) -> MutexGuard<'_, SnapshotQueue> {
         self.snapshot_queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Joins the next attempt. If the future is dropped before that begins, no snapshot is taken.
-    pub(crate) async fn take_snapshot(
-        self: &Arc<Self>,
-        request: SnapshotRequest,
-    ) -> Result<Snapshot, Failure> {
+    pub(crate) async fn take_snapshot(&self, request: SnapshotRequest) -> Result<Snapshot, Failure> {
         let (reply, result) = oneshot::channel();
         self.snapshot_queue().waiting.push(Waiter { request, reply, failure: None });
         self.start_attempts();
@@ -136,19 +133,19 @@ impl MetaServer {
     }
 
     /// Starts the task, unless it runs. It also aborts an attempt that an earlier leader has left.
-    pub(super) fn start_attempts(self: &Arc<Self>) {
+    pub(super) fn start_attempts(&self) {
         let was_running = std::mem::replace(&mut self.snapshot_queue().is_running, true);
         if !was_running {
-            let server = self.clone();
+            let history = self.clone();
             self.env.spawn("snapshots taken", async move {
-                if let Err(failure) = server.run_attempts().await {
-                    server.snapshot_queue().fail_all(&failure);
+                if let Err(failure) = history.run_attempts().await {
+                    history.snapshot_queue().fail_all(&failure);
                 }
             });
         }
     }
 
-    async fn run_attempts(self: &Arc<Self>) -> Result<(), Failure> {
+    async fn run_attempts(&self) -> Result<(), Failure> {
         loop {
             let (handle, _, state) = self.confirmed(GroupId::ROOT).await?;
             let attempt = Attempt::new(self, handle, state);
@@ -156,7 +153,7 @@ impl MetaServer {
                 probe!("a leader aborts an abandoned snapshot");
                 attempt.log(SnapshotCommand::Decide(attempt.catalog.last())).await?;
             }
-            let now = self.env.clock().now();
+            let now = self.now();
             let Some(batch) = self.snapshot_queue().next_batch(&attempt.catalog, now) else { return Ok(()) };
             if batch.is_empty() {
                 let wait = self.snapshot_queue().due.since(now);
@@ -169,7 +166,7 @@ impl MetaServer {
 }
 
 struct Attempt<'a> {
-    server: &'a Arc<MetaServer>,
+    history: &'a HistoryService,
     handle: FileServiceHandle,
     /// As it was before the attempt.
     catalog: Catalog,
@@ -177,34 +174,30 @@ struct Attempt<'a> {
 }
 
 impl<'a> Attempt<'a> {
-    fn new(server: &'a Arc<MetaServer>, handle: FileServiceHandle, root: State) -> Self {
-        Self { server, handle, catalog: root.catalog(), groups: open_groups(&root) }
+    fn new(history: &'a HistoryService, handle: FileServiceHandle, root: State) -> Self {
+        Self { history, handle, catalog: root.catalog(), groups: open_groups(&root) }
     }
 
     async fn run(&self, mut batch: Vec<Waiter>) {
-        let server = self.server;
+        let history = self.history;
         self.check(&mut batch).await;
-        let mut batch = server.snapshot_queue().answer(&self.catalog, batch);
-        let began = server.env.clock().now();
+        let mut batch = history.snapshot_queue().answer(&self.catalog, batch);
+        let began = history.now();
         if batch.is_empty() {
-            server.snapshot_queue().due = began + CHECK_PAUSE;
+            history.snapshot_queue().due = began + CHECK_PAUSE;
             return;
         }
         let failure = self.take(&mut batch).await.err().unwrap_or_else(interrupted);
         batch.iter_mut().for_each(|waiter| _ = waiter.failure.get_or_insert_with(|| failure.clone()));
-        let catalog = server.known_groups.catalog();
+        let catalog = history.known_groups.catalog();
         let has_succeeded = catalog.after(self.catalog.last()).next().is_some();
-        let mut queue = server.snapshot_queue();
-        queue.pace(
-            server.config.maintenance.barrier_spacing,
-            (began, server.env.clock().now()),
-            has_succeeded,
-        );
+        let mut queue = history.snapshot_queue();
+        queue.pace(history.config.maintenance.barrier_spacing, (began, history.now()), has_succeeded);
         queue.answer(&catalog, batch);
     }
 
     fn owner(&self, volume: VolumeId) -> GroupId {
-        self.server.known_groups.slots().table.owner(volume.slot())
+        self.history.owner_of(volume.slot())
     }
 
     fn groups_of(&self, scope: Scope) -> Vec<GroupId> {
@@ -216,7 +209,7 @@ impl<'a> Attempt<'a> {
         let scopes = BTreeSet::from_iter(batch.iter().map(|waiter| waiter.request.root.volume()));
         let groups = BTreeSet::from_iter(scopes.into_iter().flat_map(|scope| self.groups_of(scope)));
         let calls = Vec::from_iter(
-            groups.iter().map(|group| take_step(self.server, *group, &Check { is_backup: false })),
+            groups.iter().map(|group| take_step(&self.history.leaders, *group, &Check { is_backup: false })),
         );
         let results = join_all(calls).await;
         let results = BTreeMap::from_iter(groups.into_iter().zip(results));
@@ -227,7 +220,7 @@ impl<'a> Attempt<'a> {
     }
 
     async fn log(&self, command: SnapshotCommand) -> Result<(), Failure> {
-        let is_done = self.server.log_despite_load(&self.handle, command.into()).await?;
+        let is_done = self.history.log_despite_load(&self.handle, command.into()).await?;
         if is_done { Ok(()) } else { Err(interrupted()) }
     }
 
@@ -238,11 +231,11 @@ impl<'a> Attempt<'a> {
             return Err(Failure::Invalid("the cluster has used up its numbers for snapshots".into()));
         }
         self.log(SnapshotCommand::Begin { after, last }).await?;
-        let time = self.server.env.clock().wall();
+        let time = self.history.wall();
         let mut roots = BTreeSet::from_iter(batch.iter().map(|waiter| waiter.request.root));
         let failures = self.raise_numbers(roots.clone(), last).await;
         roots.retain(|root| !failures.contains_key(root));
-        let mut results = self.server.ancestors_of(&roots, last).await;
+        let mut results = self.history.ancestors_of(&roots, last).await;
         results.extend(failures.into_iter().map(|(root, failure)| (root, Err(failure))));
         let mut number = after;
         for waiters in batch.chunks_mut(COMMITS_MAX) {
@@ -274,7 +267,7 @@ impl<'a> Attempt<'a> {
         for root in roots {
             match root.volume().map(|volume| self.owner(volume)) {
                 Some(group) => raises.push(async move {
-                    (root, take_step(self.server, group, &RaiseVolume { number, root }).await)
+                    (root, take_step(&self.history.leaders, group, &RaiseVolume { number, root }).await)
                 }),
                 None => _ = regional.insert(root),
             }
@@ -283,8 +276,11 @@ impl<'a> Attempt<'a> {
             if regional.is_empty() {
                 return Ok(BTreeSet::new());
             }
-            let barrier =
-                Barrier { server: self.server, groups: &self.groups, purpose: Purpose::Snapshot(number) };
+            let barrier = Barrier {
+                leaders: &self.history.leaders,
+                groups: &self.groups,
+                purpose: Purpose::Snapshot(number),
+            };
             barrier.run(regional.clone()).await.map(|cut| cut.roots)
         };
         let (found, mut results) = join(barrier, join_all(raises)).await;

@@ -1,17 +1,15 @@
 //! What leaders ask one another about snapshots.
 
 use super::failure::Failure;
-use crate::MetaServer;
 use crate::backup::STATE_COST_BYTES;
-use crate::groups::{FULL_QUEUE_PAUSE, Leader, Leadership, Numbered, Question, question};
+use crate::groups::{FULL_QUEUE_PAUSE, Leader, Leaders, Leadership, Numbered, Question, question};
+use crate::snapshots::HistoryService;
 use futures::future::join_all;
-use mooseng_core::codec::{Reader, Sink};
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::id::{GroupId, VolumeId};
 use mooseng_meta_maintenance::snapshots::{ANSWER_BYTES_MAX, answer_all};
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_service::FileServiceHandle;
-use mooseng_meta_state::Field;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_net::history::question::{PastAnswer, PastQuestion};
 use mooseng_net::rpc::{Code, Status};
@@ -27,9 +25,8 @@ const PROPOSAL_RETRIES: u32 = 100;
 /// A question whose failure at the leader is its answer, so that no other server is awaited.
 pub(crate) trait Step: Numbered {
     const TIMEOUT: Duration = Duration::from_millis(1_200);
-    type Value: Field + Send;
 
-    fn execute(self, leader: Leader<'_>) -> impl Future<Output = Result<Self::Value, Status>> + Send;
+    fn answer(self, leader: Leader<'_>) -> impl Future<Output = Result<Self::Answer, Status>> + Send;
 
     /// Does the caller repeat the step if the leader is overloaded?
     fn is_repeated(&self) -> bool {
@@ -39,41 +36,25 @@ pub(crate) trait Step: Numbered {
 
 impl<S: Step> Question for S {
     const LEADERSHIP: Leadership = Leadership::Assumed;
-    type Answer = StepResult<S::Value>;
 
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
-        let is_repeated = self.is_repeated();
-        match self.execute(leader).await {
-            Err(status) if is_repeated && status.code == Code::Overloaded => Err(status),
-            result => Ok(StepResult(result.map_err(Failure::from))),
-        }
-    }
-}
-
-pub(crate) struct StepResult<T>(pub(crate) Result<T, Failure>);
-
-impl<T: Field> Field for StepResult<T> {
-    fn write<S: Sink>(&self, sink: &mut S) {
-        self.0.as_ref().err().cloned().write(sink);
-        self.0.iter().for_each(|value| value.write(sink));
+    fn answer(self, leader: Leader<'_>) -> impl Future<Output = Result<Self::Answer, Status>> + Send {
+        Step::answer(self, leader)
     }
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
-        match Option::read(reader)? {
-            Some(failure) => Ok(Self(Err(failure))),
-            None => Ok(Self(Ok(T::read(reader)?))),
-        }
+    fn reported(&self) -> fn(Code) -> bool {
+        if self.is_repeated() { |code| code != Code::Overloaded } else { |_| true }
     }
 }
 
 /// Calls the leader of a group, which may be this server.
 pub(crate) async fn take_step<S: Step>(
-    server: &Arc<MetaServer>,
+    leaders: &Arc<Leaders>,
     group: GroupId,
     step: &S,
-) -> Result<S::Value, Failure> {
-    match timeout(&server.env, <S as Step>::TIMEOUT, server.ask_here_first(group, step, CALL_TIMEOUT)).await {
-        Ok(Ok(StepResult(result))) => result.map_err(|failure| failure.in_group(group)),
+) -> Result<S::Answer, Failure> {
+    match timeout(&leaders.env, <S as Step>::TIMEOUT, leaders.ask_here_first(group, step, CALL_TIMEOUT)).await
+    {
+        Ok(Ok(result)) => result.map_err(|failure| failure.in_group(group)),
         _ => Err(Failure::Delayed(format!(
             "group {} has no leader that answers; see `mooseng status`",
             group.0
@@ -81,38 +62,68 @@ pub(crate) async fn take_step<S: Step>(
     }
 }
 
-question!(130 => HasRootIn { volume: VolumeId });
+question!(130 => HasRootIn { volume: VolumeId } -> bool);
 
 /// Does the catalog have a snapshot or a schedule in the volume?
 impl Step for HasRootIn {
-    type Value = bool;
-
-    async fn execute(self, leader: Leader<'_>) -> Result<Self::Value, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         Ok(leader.confirm().await?.catalog().has_root_in(self.volume))
     }
 }
 
-question!(131 => ReadPast { questions: Vec<PastQuestion>, bytes_max: u32 });
+question!(131 => ReadPast { questions: Vec<PastQuestion>, bytes_max: u32 } -> Vec<Option<PastAnswer>>);
 
 /// Answers as many of the questions as fit.
 impl Step for ReadPast {
     const TIMEOUT: Duration = CALL_TIMEOUT;
-    type Value = Vec<Option<PastAnswer>>;
 
-    async fn execute(self, leader: Leader<'_>) -> Result<Self::Value, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         let state = leader.confirm().await?;
         let answer = move || answer_all(&state, &self.questions, self.bytes_max as usize);
-        Ok(leader.server.env.compute(STATE_COST_BYTES, answer).await)
+        Ok(leader.leaders.env.compute(STATE_COST_BYTES, answer).await)
     }
 }
 
-impl MetaServer {
+impl HistoryService {
     /// Schedules count, too.
-    pub(crate) async fn has_snapshots_in(self: &Arc<Self>, volume: VolumeId) -> Result<bool, Status> {
-        let reply = take_step(self, GroupId::ROOT, &HasRootIn { volume }).await;
+    pub(crate) async fn has_snapshots_in(&self, volume: VolumeId) -> Result<bool, Status> {
+        let reply = take_step(&self.leaders, GroupId::ROOT, &HasRootIn { volume }).await;
         reply.map_err(|failure| Status::overloaded(&failure.to_string()))
     }
 
+    /// Asks the owners of the slots, each once. A question without an answer may be repeated at once, unless none has
+    /// one. Skips the groups in `failed`, and adds those that fail now.
+    pub(super) async fn ask_about_past(
+        &self,
+        questions: &[PastQuestion],
+        failed: &mut BTreeMap<GroupId, Failure>,
+    ) -> Vec<Option<PastAnswer>> {
+        let mut positions: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
+        for (position, question) in questions.iter().enumerate() {
+            positions.entry(self.owner_of(question.slot())).or_default().push(position);
+        }
+        positions.retain(|group, _| !failed.contains_key(group));
+        let bytes_max = (ANSWER_BYTES_MAX / positions.len().max(1)) as u32;
+        let mut calls = Vec::new();
+        for (group, positions) in &positions {
+            let questions = positions.iter().map(|position| questions[*position].clone()).collect();
+            calls.push(
+                async move { take_step(&self.leaders, *group, &ReadPast { questions, bytes_max }).await },
+            );
+        }
+        let replies = join_all(calls).await;
+        let mut answers = vec![None; questions.len()];
+        for ((group, positions), reply) in positions.into_iter().zip(replies) {
+            match reply {
+                Ok(reply) => positions.into_iter().zip(reply).for_each(|(at, answer)| answers[at] = answer),
+                Err(failure) => drop(failed.insert(group, failure)),
+            }
+        }
+        answers
+    }
+}
+
+impl Leaders {
     /// Logs a command, and returns whether it has taken effect.
     pub(crate) async fn log_despite_load(
         &self,
@@ -126,37 +137,5 @@ impl MetaServer {
             }
         }
         Err(Denied::Overloaded)
-    }
-
-    /// Asks the owners of the slots, each once. A question without an answer may be repeated at once, unless none has
-    /// one. Skips the groups in `failed`, and adds those that fail now.
-    pub(super) async fn ask_about_past(
-        self: &Arc<Self>,
-        questions: &[PastQuestion],
-        failed: &mut BTreeMap<GroupId, Failure>,
-    ) -> Vec<Option<PastAnswer>> {
-        let mut positions: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
-        for (position, question) in questions.iter().enumerate() {
-            positions
-                .entry(self.known_groups.slots().table.owner(question.slot()))
-                .or_default()
-                .push(position);
-        }
-        positions.retain(|group, _| !failed.contains_key(group));
-        let bytes_max = (ANSWER_BYTES_MAX / positions.len().max(1)) as u32;
-        let mut calls = Vec::new();
-        for (group, positions) in &positions {
-            let questions = positions.iter().map(|position| questions[*position].clone()).collect();
-            calls.push(async move { take_step(self, *group, &ReadPast { questions, bytes_max }).await });
-        }
-        let replies = join_all(calls).await;
-        let mut answers = vec![None; questions.len()];
-        for ((group, positions), reply) in positions.into_iter().zip(replies) {
-            match reply {
-                Ok(reply) => positions.into_iter().zip(reply).for_each(|(at, answer)| answers[at] = answer),
-                Err(failure) => drop(failed.insert(group, failure)),
-            }
-        }
-        answers
     }
 }

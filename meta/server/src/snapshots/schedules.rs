@@ -2,7 +2,7 @@
 
 use super::failure::Failure;
 use super::service::parse_path;
-use crate::MetaServer;
+use crate::snapshots::HistoryService;
 use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_core::env::timeout;
@@ -18,9 +18,9 @@ use mooseng_net::convert;
 use mooseng_net::proto::history::{
     ListSchedulesReply, ListSchedulesRequest, ScheduleInfo, SetScheduleRequest, SnapshotRoot,
 };
-use mooseng_net::rpc::{Code, Status};
+use mooseng_net::rpc::Status;
 use std::collections::BTreeMap;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 const PAGE_SCHEDULES_MAX: usize = 32;
@@ -50,12 +50,12 @@ fn retry_pause(failure: &Failure) -> Duration {
     }
 }
 
-async fn attempt(server: Arc<MetaServer>, request: SnapshotRequest) {
+async fn attempt(history: HistoryService, request: SnapshotRequest) {
     let (root, path) = (request.root, SnapshotRoot::at(&request.path));
-    let failure = server.take_snapshot(request).await.err();
-    let retry_at = server.env.clock().now() + failure.as_ref().map(retry_pause).unwrap_or_default();
-    let found = timeout(&server.env, ROOTS_WAIT_MAX, Box::pin(server.directory_at(&path))).await;
-    let mut attempts = server.scheduled_attempts();
+    let failure = history.take_snapshot(request).await.err();
+    let retry_at = history.now() + failure.as_ref().map(retry_pause).unwrap_or_default();
+    let found = timeout(&history.env, ROOTS_WAIT_MAX, Box::pin(history.directory_at(&path))).await;
+    let mut attempts = history.scheduled_attempts();
     let last = attempts.entry(root).or_default();
     let is_displaced = match found {
         Ok(Ok(found)) => found.is_some_and(|directory| directory != root),
@@ -70,7 +70,7 @@ struct Selection {
     scheduled: Vec<InodeId>,
 }
 
-impl MetaServer {
+impl HistoryService {
     fn scheduled_attempts(&self) -> MutexGuard<'_, ScheduledAttempts> {
         self.scheduled_attempts.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -81,15 +81,15 @@ impl MetaServer {
     }
 
     pub(crate) fn missed_schedules(&self, catalog: &Catalog) -> usize {
-        let now = self.env.clock().wall();
+        let now = self.wall();
         let attempts = self.scheduled_attempts();
         let is_displaced = |root| attempts.get(&root).is_some_and(|last| last.is_displaced);
         catalog.schedules().filter(|(root, _)| catalog.is_missed(*root, now) || is_displaced(*root)).count()
     }
 
     /// Requests the snapshots that are due. They share a barrier.
-    pub(super) fn follow_schedules(self: &Arc<Self>, catalog: &Catalog) {
-        let due = catalog.due_requests(self.env.clock().wall());
+    pub(super) fn follow_schedules(&self, catalog: &Catalog) {
+        let due = catalog.due_requests(self.wall());
         let due = BTreeMap::from_iter(due.map(|request| (request.root, request)));
         let mut attempts = self.scheduled_attempts();
         attempts.retain(|root, last| {
@@ -99,7 +99,7 @@ impl MetaServer {
         let mut started = Vec::new();
         for (root, request) in due {
             let last = attempts.entry(root).or_default();
-            if last.retry_at <= self.env.clock().now() {
+            if last.retry_at <= self.now() {
                 last.retry_at = Instant::MAX;
                 started.push(attempt(self.clone(), request));
             }
@@ -126,16 +126,16 @@ impl MetaServer {
 
     pub(super) async fn set_schedule(&self, request: SetScheduleRequest) -> Result<(), Status> {
         let schedule = request.keep.map(|text| text.parse::<Schedule>()).transpose();
-        let schedule = schedule.map_err(|line| Status::new(Code::Invalid, format!("keep: {line}")))?;
+        let schedule = schedule.map_err(|line| Status::invalid(format!("keep: {line}")))?;
         let named = convert::required("root", request.root)?;
         let (handle, _, state) = self.confirmed(GroupId::ROOT).await?;
         let Selection { directory, scheduled: mut ended } = self.select_schedules(&state, &named).await?;
         if let Some(schedule) = schedule {
             let (root, path) = directory.ok_or_else(no_directory)?;
-            let record = Some(Box::new(ScheduleRecord { schedule, path, due: self.env.clock().wall() }));
+            let record = Some(Box::new(ScheduleRecord { schedule, path, due: self.wall() }));
             if !self.log_despite_load(&handle, SnapshotCommand::Schedule { root, record }.into()).await? {
                 let line = format!("the cluster has {SCHEDULES_MAX} schedules; use one for a common parent");
-                return Err(Status::new(Code::Invalid, line));
+                return Err(Status::invalid(line));
             }
             self.scheduled_attempts().remove(&root);
             ended.retain(|other| *other != root);
@@ -185,7 +185,7 @@ impl MetaServer {
             path: record.path.clone(),
             keep: record.schedule.to_string(),
             due: record.due.0,
-            missed: catalog.is_missed(root, self.env.clock().wall()),
+            missed: catalog.is_missed(root, self.wall()),
             failure: self.scheduled_attempts().get(&root).and_then(|last| last.failure.as_ref()).map(
                 |failure| match failure {
                     Failure::NoDirectory => ROOT_REMOVED.to_owned(),
@@ -199,5 +199,5 @@ impl MetaServer {
 }
 
 fn no_directory() -> Status {
-    Status::new(Code::Invalid, Failure::NoDirectory.to_string())
+    Status::invalid(Failure::NoDirectory.to_string())
 }

@@ -3,9 +3,9 @@
 use super::attempts::{known_result, open_groups};
 use super::calls::{Step, take_step};
 use super::failure::Failure;
-use crate::MetaServer;
+use super::{ScheduledAttempts, SnapshotQueue};
 use crate::backup::STATE_COST_BYTES;
-use crate::groups::{Leader, question};
+use crate::groups::{Leader, Leaders, question};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use mooseng_core::env::timeout;
@@ -25,9 +25,9 @@ use mooseng_net::proto::history::{
     ListSnapshotsReply, ListSnapshotsRequest, ReadPastReply, ReadPastRequest, RemoveSnapshotReply,
     RemoveSnapshotRequest, SetScheduleReply, SetScheduleRequest, SnapshotInfo, SnapshotRoot,
 };
-use mooseng_net::rpc::{Call, Code, Status};
+use mooseng_net::rpc::{Call, Status};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// A page of snapshots ends once it has this size. Each takes at most `INFO_BYTES`, besides its name and path.
@@ -38,21 +38,21 @@ const WAIT_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Clone)]
 pub(crate) struct HistoryService {
-    pub(crate) server: Arc<MetaServer>,
-}
-
-fn invalid(line: impl Into<String>) -> Status {
-    Status::new(Code::Invalid, line)
+    pub(crate) leaders: Arc<Leaders>,
+    pub(crate) snapshot_queue: Arc<Mutex<SnapshotQueue>>,
+    pub(crate) scheduled_attempts: Arc<Mutex<ScheduledAttempts>>,
 }
 
 /// The path in the form that the catalog has, and its names.
 pub(super) fn parse_path(path: &[u8]) -> Result<(Bytes, Vec<Name>), Status> {
     if !path.starts_with(b"/") || path.len() > PATH_BYTES_MAX {
-        return Err(invalid(format!("path: must start with / and have at most {PATH_BYTES_MAX} bytes")));
+        return Err(Status::invalid(format!(
+            "path: must start with / and have at most {PATH_BYTES_MAX} bytes"
+        )));
     }
     let parts = Vec::from_iter(path.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b".")));
     let names = parts.iter().map(|part| Name::new(part.to_vec())).collect::<Result<_, _>>();
-    let names = names.map_err(|_| invalid("path: use no `..`, and no name of over 255 bytes"))?;
+    let names = names.map_err(|_| Status::invalid("path: use no `..`, and no name of over 255 bytes"))?;
     Ok(([&b"/"[..], &parts.join(&b'/')].concat().into(), names))
 }
 
@@ -107,7 +107,7 @@ fn creation_reply(result: Result<SnapshotInfo, Failure>) -> CreateSnapshotReply 
     }
 }
 
-impl MetaServer {
+impl HistoryService {
     /// The directory that a request names, and the path for its snapshots. One that is named by its ID may not exist.
     pub(super) async fn resolve_root(
         &self,
@@ -139,15 +139,15 @@ impl MetaServer {
     }
 
     /// Answers at least one question. `None` if one of the snapshots is gone, so that answers may be incomplete.
-    async fn read_past(
-        self: &Arc<Self>,
+    async fn gather_past(
+        &self,
         questions: &[PastQuestion],
         snapshots: &[u32],
     ) -> Result<Option<Vec<Option<PastAnswer>>>, Status> {
         let mut failed = BTreeMap::new();
         let answers = self.ask_about_past(questions, &mut failed).await;
         if let Some((_, failure)) = failed.pop_first() {
-            return Err(Status::new(Code::Unavailable, failure.to_string()));
+            return Err(Status::unavailable(failure.to_string()));
         }
         if answers.iter().all(Option::is_none) {
             return Err(Status::overloaded("slots are moving between groups"));
@@ -159,12 +159,10 @@ impl MetaServer {
             .all(|number| catalog.record(SnapshotNumber(*number)).is_some())
             .then_some(answers))
     }
-}
 
-impl HistoryService {
     /// Leaves time for the reply, so that the caller stays with this server.
     fn wait_max(&self, call: &Call) -> Duration {
-        WAIT_MAX.min(call.deadline.since(self.server.env.clock().now()) / 2)
+        WAIT_MAX.min(call.deadline.since(self.now()) / 2)
     }
 
     /// Leaves the bytes out if a group does not answer.
@@ -172,8 +170,8 @@ impl HistoryService {
         let numbers = BTreeSet::from_iter(snapshots.iter().map(|info| SnapshotNumber(info.number)));
         let step = CountBytes { numbers };
         let calls =
-            try_join_all(Vec::from_iter(groups.iter().map(|group| take_step(&self.server, *group, &step))));
-        let Ok(Ok(shares)) = timeout(&self.server.env, self.wait_max(call), calls).await else { return };
+            try_join_all(Vec::from_iter(groups.iter().map(|group| take_step(&self.leaders, *group, &step))));
+        let Ok(Ok(shares)) = timeout(&self.env, self.wait_max(call), calls).await else { return };
         for info in snapshots {
             let bytes = shares.iter().filter_map(|share| share.get(&SnapshotNumber(info.number)));
             info.bytes = Some(bytes.copied().fold(0, u64::saturating_add));
@@ -187,18 +185,17 @@ impl History for HistoryService {
         call: Call,
         request: CreateSnapshotRequest,
     ) -> Result<CreateSnapshotReply, Status> {
-        let server = &self.server;
         let CreateSnapshotRequest { root, name, nonce } = request;
         let root = convert::required("root", root)?;
-        let name =
-            Name::new(name).map_err(|_| invalid("name: use 1 to 255 bytes without /, and not . or .."))?;
+        let name = Name::new(name)
+            .map_err(|_| Status::invalid("name: use 1 to 255 bytes without /, and not . or .."))?;
         let nonce = plant!("retried-snapshot-is-refused", nonce, call.deadline.as_nanos());
-        let (_, _, state) = server.confirmed(GroupId::ROOT).await?;
+        let (_, _, state) = self.confirmed(GroupId::ROOT).await?;
         let catalog = state.catalog();
         if let Some(info) = taken_before(&catalog, &root, &name, nonce) {
             return Ok(creation_reply(Ok(info)));
         }
-        let (root, path) = match server.resolve_root(&state, &root).await {
+        let (root, path) = match self.resolve_root(&state, &root).await {
             Ok(Some(found)) => found,
             // The attempt that is under way may serve an earlier copy of the request.
             Ok(None) if catalog.decided() < catalog.last() => {
@@ -211,9 +208,9 @@ impl History for HistoryService {
         let request = SnapshotRequest { root, name, path: path.clone(), is_scheduled: false, nonce };
         let result = match known_result(&catalog, &request) {
             Some(result) => result,
-            None => timeout(&server.env, self.wait_max(&call), server.take_snapshot(request))
+            None => timeout(&self.env, self.wait_max(&call), self.take_snapshot(request))
                 .await
-                .unwrap_or_else(|_| Err(server.snapshot_queue().delay(root.volume()))),
+                .unwrap_or_else(|_| Err(self.snapshot_queue().delay(root.volume()))),
         };
         Ok(creation_reply(result.map(|snapshot| info(snapshot, path))))
     }
@@ -223,7 +220,7 @@ impl History for HistoryService {
         _: Call,
         request: RemoveSnapshotRequest,
     ) -> Result<RemoveSnapshotReply, Status> {
-        let (handle, _, state) = self.server.confirmed(GroupId::ROOT).await?;
+        let (handle, _, state) = self.confirmed(GroupId::ROOT).await?;
         let number = SnapshotNumber(request.number);
         if state.catalog().record(number).is_some_and(|record| record.time.0 == request.time) {
             handle.propose(SnapshotCommand::Remove(number).into()).await?;
@@ -236,11 +233,11 @@ impl History for HistoryService {
         call: Call,
         request: ListSnapshotsRequest,
     ) -> Result<ListSnapshotsReply, Status> {
-        let (_, _, state) = self.server.confirmed(GroupId::ROOT).await?;
+        let (_, _, state) = self.confirmed(GroupId::ROOT).await?;
         let mut directory = None;
         let mut path = None;
         if let Some(root) = &request.root {
-            directory = self.server.resolve_root(&state, root).await?.map(|(directory, _)| directory);
+            directory = self.resolve_root(&state, root).await?.map(|(directory, _)| directory);
             path = (root.inode == 0).then(|| parse_path(&root.path)).transpose()?.map(|(path, _)| path);
         }
         let mut reply = page(&state.catalog(), request.after, |taken| {
@@ -256,7 +253,7 @@ impl History for HistoryService {
     }
 
     async fn set_schedule(&self, _: Call, request: SetScheduleRequest) -> Result<SetScheduleReply, Status> {
-        self.server.set_schedule(request).await.map(|()| SetScheduleReply {})
+        self.set_schedule(request).await.map(|()| SetScheduleReply {})
     }
 
     async fn list_schedules(
@@ -264,16 +261,16 @@ impl History for HistoryService {
         _: Call,
         request: ListSchedulesRequest,
     ) -> Result<ListSchedulesReply, Status> {
-        self.server.list_schedules(request).await
+        self.list_schedules(request).await
     }
 
     async fn read_past(&self, _: Call, request: ReadPastRequest) -> Result<ReadPastReply, Status> {
         let questions = Vec::<PastQuestion>::from_bytes(&request.questions).unwrap_or_default();
         if !(1..=QUESTIONS_MAX).contains(&questions.iter().map(PastQuestion::weight).sum()) {
-            return Err(invalid(format!("questions: send 1 to {QUESTIONS_MAX} valid ones")));
+            return Err(Status::invalid(format!("questions: send 1 to {QUESTIONS_MAX} valid ones")));
         }
-        self.server.leading().await?;
-        let Some(mut answers) = self.server.read_past(&questions, &request.snapshots).await? else {
+        self.leading().await?;
+        let Some(mut answers) = self.gather_past(&questions, &request.snapshots).await? else {
             return Ok(ReadPastReply { answers: Bytes::new(), removed: true });
         };
         let mut bytes = 0;
@@ -285,15 +282,13 @@ impl History for HistoryService {
     }
 }
 
-question!(133 => CountBytes { numbers: BTreeSet<SnapshotNumber> });
+question!(133 => CountBytes { numbers: BTreeSet<SnapshotNumber> } -> BTreeMap<SnapshotNumber, u64>);
 
 /// The bytes that each snapshot is the newest to need.
 impl Step for CountBytes {
-    type Value = BTreeMap<SnapshotNumber, u64>;
-
-    async fn execute(self, leader: Leader<'_>) -> Result<Self::Value, Status> {
-        let Leader { server, state, .. } = leader;
-        Ok(server.env.compute(STATE_COST_BYTES, move || bytes_by_snapshot(&state, &self.numbers)).await)
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        let Leader { leaders, state, .. } = leader;
+        Ok(leaders.env.compute(STATE_COST_BYTES, move || bytes_by_snapshot(&state, &self.numbers)).await)
     }
 }
 

@@ -1,8 +1,9 @@
 //! Runs the [sweep](mooseng_meta_maintenance::snapshots) at a group's leader. Each pass judges the records of one copy
 //! of the state. A group that does not answer delays only the records below its directories.
 
-use crate::MetaServer;
 use crate::backup::STATE_COST_BYTES;
+use crate::groups::Leaders;
+use crate::snapshots::HistoryService;
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::GroupId;
 use mooseng_core::limit;
@@ -35,7 +36,7 @@ pub(crate) struct SweepProgress {
     behind_since: Option<(Instant, u64)>,
 }
 
-impl MetaServer {
+impl Leaders {
     fn sweep_progress(&self, group: GroupId) -> MutexGuard<'_, SweepProgress> {
         self.tables(group).sweep.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -43,16 +44,13 @@ impl MetaServer {
     /// For how long this leader has had records to judge or to delete.
     pub(crate) fn sweep_lag(&self, group: GroupId) -> Duration {
         let since = self.sweep_progress(group).behind_since;
-        since.map_or(Duration::ZERO, |(since, _)| self.env.clock().now().since(since))
+        since.map_or(Duration::ZERO, |(since, _)| self.now().since(since))
     }
+}
 
+impl HistoryService {
     /// Starts the tasks for snapshots that may have work. A leader calls this in each round of maintenance.
-    pub(crate) fn maintain_snapshots(
-        self: &Arc<Self>,
-        handle: &FileServiceHandle,
-        state: &Arc<State>,
-        term: u64,
-    ) {
+    pub(crate) fn maintain_snapshots(&self, handle: &FileServiceHandle, state: &Arc<State>, term: u64) {
         let group = state.group();
         let catalog = self.known_groups.catalog();
         if group == GroupId::ROOT {
@@ -69,13 +67,13 @@ impl MetaServer {
             return;
         }
         progress.is_running = true;
-        progress.behind_since.get_or_insert((self.env.clock().now(), term));
+        progress.behind_since.get_or_insert((self.now(), term));
         drop(progress);
         let pass =
-            Arc::new(Pass { server: self.clone(), handle: handle.clone(), state: state.clone(), catalog });
+            Arc::new(Pass { history: self.clone(), handle: handle.clone(), state: state.clone(), catalog });
         self.env.spawn("sweep", async move {
             let is_finished = pass.run().await == Ok(true);
-            let mut progress = pass.server.sweep_progress(group);
+            let mut progress = pass.history.sweep_progress(group);
             progress.is_running = false;
             progress.finished = is_finished.then_some(hashes);
             progress.behind_since.take_if(|_| is_finished);
@@ -84,7 +82,7 @@ impl MetaServer {
 }
 
 struct Pass {
-    server: Arc<MetaServer>,
+    history: HistoryService,
     handle: FileServiceHandle,
     state: Arc<State>,
     catalog: Catalog,
@@ -111,11 +109,11 @@ impl Pass {
                 self.compute(move |state, catalog| (plan.next_cases(state, catalog, count), plan)).await;
             let expected = cases.len();
             cases.iter().flat_map(|case| &case.directories).for_each(|directory| ancestry.want(*directory));
-            self.server.learn_parents(&mut ancestry, &mut failed).await;
+            self.history.learn_parents(&mut ancestry, &mut failed).await;
             let verdicts;
             (verdicts, ancestry) = self.compute(move |_, _| (judge(&cases, &mut ancestry), ancestry)).await;
             plan.is_behind |= verdicts.len() < expected;
-            let fitting = self.server.config.driver.group.entry_bytes_max() / VERDICT_BYTES;
+            let fitting = self.history.config.driver.group.entry_bytes_max() / VERDICT_BYTES;
             for verdicts in verdicts.chunks(fitting.clamp(1, limit!(VERDICTS_MAX, 3))) {
                 self.log(UndoCommand::Judge(verdicts.to_vec())).await?;
             }
@@ -129,11 +127,11 @@ impl Pass {
     ) -> T {
         let state = self.state.clone();
         let catalog = self.catalog.clone();
-        self.server.env.compute(STATE_COST_BYTES, move || job(&state, &catalog)).await
+        self.history.env.compute(STATE_COST_BYTES, move || job(&state, &catalog)).await
     }
 
     async fn log(&self, command: UndoCommand) -> Result<bool, Denied> {
-        self.server.log_despite_load(&self.handle, CommandKind::Undo(command)).await
+        self.history.log_despite_load(&self.handle, CommandKind::Undo(command)).await
     }
 }
 

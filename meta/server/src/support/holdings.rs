@@ -12,15 +12,11 @@ use mooseng_net::proto::admin::list_holdings_request::Subject;
 use mooseng_net::proto::admin::{Holding, HoldingKind, ListHoldingsReply};
 use mooseng_net::proto::groups::HoldingsQuestion;
 use mooseng_net::proto::metadata::{ClientInfo, OpenFiles};
-use mooseng_net::rpc::{Code, Status};
-use std::sync::Arc;
+use mooseng_net::rpc::Status;
 
 impl MetaServer {
-    pub(crate) async fn list_holdings(
-        self: &Arc<Self>,
-        subject: Subject,
-    ) -> Result<ListHoldingsReply, Status> {
-        let root = Leader::confirmed(self, GroupId::ROOT).await?;
+    pub(crate) async fn list_holdings(&self, subject: Subject) -> Result<ListHoldingsReply, Status> {
+        let root = Leader::confirmed(&self.leaders, GroupId::ROOT).await?;
         let clients = root.handle.list_clients().await?;
         let mut question = HoldingsQuestion::default();
         match subject {
@@ -32,7 +28,7 @@ impl MetaServer {
             }
             Subject::Session(session) => {
                 let line = format!("session {session} does not exist; see `mooseng session ls`");
-                return Err(Status::new(Code::Invalid, line));
+                return Err(Status::invalid(line));
             }
         }
         let ask = || ListHoldings { subject: Proto(question.clone()) };
@@ -56,9 +52,8 @@ impl MetaServer {
 
     /// A lookup in a session would recall the delegations on the path, and wait for a holder that hangs.
     async fn resolve_path(&self, root: &State, path: &[u8]) -> Result<InodeId, Status> {
-        let missing = || {
-            Status::new(Code::Invalid, "path: does not exist; for a removed file, see `mooseng file which`")
-        };
+        let missing =
+            || Status::invalid("path: does not exist; for a removed file, see `mooseng file which`");
         let names: Result<Vec<_>, _> = path
             .split(|byte| *byte == b'/')
             .filter(|name| !name.is_empty())
@@ -107,12 +102,10 @@ fn client_name(ClientInfo { program, mount_point, host, .. }: &ClientInfo) -> St
     if host.is_empty() { name } else { format!("{name} on {host}") }
 }
 
-question!(100 => ListHoldings { subject: Proto<HoldingsQuestion> });
+question!(100 => ListHoldings { subject: Proto<HoldingsQuestion> } -> Proto<ListHoldingsReply>);
 
 /// Who holds an inode, or what a session holds in this group.
 impl Question for ListHoldings {
-    type Answer = Proto<ListHoldingsReply>;
-
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         Ok(Proto(leader.handle.list_holdings(self.subject.0).await?))
     }

@@ -15,9 +15,8 @@ use mooseng_net::proto::admin::find_references_request::Step;
 use mooseng_net::proto::admin::{
     FindReferencesReply, FindReferencesRequest, InodeName, InodeParents, NameSearch, SliceSearch,
 };
-use mooseng_net::rpc::{Code, Status};
+use mooseng_net::rpc::Status;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 /// Max names in one reply.
 const NAMES_MAX: usize = 1_000;
@@ -48,11 +47,11 @@ impl MetaServer {
     }
 
     pub(crate) async fn find_references(
-        self: &Arc<Self>,
+        &self,
         request: FindReferencesRequest,
     ) -> Result<FindReferencesReply, Status> {
         let mut step = convert::required("step", request.step)?;
-        let root = Leader::confirmed(self, GroupId::ROOT).await?;
+        let root = Leader::confirmed(&self.leaders, GroupId::ROOT).await?;
         if let Step::Files(SliceSearch { slice, group: 0, inode: 0, .. }) = &mut step {
             *slice = self.first_id(&root.state, convert::slice("slice", *slice)?).await?;
         }
@@ -67,22 +66,20 @@ impl MetaServer {
     }
 }
 
-question!(101 => FindReferences { request: Proto<FindReferencesRequest> });
+question!(101 => FindReferences { request: Proto<FindReferencesRequest> } -> Proto<FindReferencesReply>);
 
 /// Takes one step of a search.
 impl Question for FindReferences {
-    type Answer = Proto<FindReferencesReply>;
-
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         let step = convert::required("step", self.request.0.step)?;
-        let Leader { server, state, .. } = leader;
-        server.env.compute(STATE_COST_BYTES, move || take_step(&state, step, RECORDS_MAX)).await.map(Proto)
+        let Leader { leaders, state, .. } = leader;
+        leaders.env.compute(STATE_COST_BYTES, move || take_step(&state, step, RECORDS_MAX)).await.map(Proto)
     }
 }
 
 fn take_step(state: &State, step: Step, records_max: usize) -> Result<FindReferencesReply, Status> {
     if group_of(state, &step)? != state.group() {
-        return Err(Status::new(Code::Unavailable, "a slot is moving between groups; try again"));
+        return Err(Status::unavailable("a slot is moving between groups; try again"));
     }
     match step {
         Step::Files(search) => find_files(state, search, records_max),

@@ -8,8 +8,9 @@ pub(crate) use survey::{Survey, group_survey};
 pub use survey::{survey_answer, survey_question};
 
 use super::chunk_servers::{addresses, leads};
-use crate::MetaServer;
 use crate::chunk_servers::Follow;
+use crate::groups::Leaders;
+use crate::health::Health;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::id::GroupId;
@@ -24,7 +25,7 @@ use mooseng_net::proto::upgrade::{
     PermitRestartReply, PermitRestartRequest, Process, ProcessReport, ReplicaReport, Upgrade,
     UpgradeStatusReply, UpgradeStatusRequest,
 };
-use mooseng_net::rpc::{Call, Code, Status};
+use mooseng_net::rpc::{Call, Status};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -59,7 +60,7 @@ impl UpgradeState {
     }
 }
 
-impl MetaServer {
+impl UpgradeService {
     /// The view of this server's replica of a group, if it serves.
     async fn serving_view(&self, group: GroupId) -> Option<GroupView> {
         let (view, _) = self.replicas.serving(group).ok()?.copy().await.ok()?;
@@ -68,7 +69,7 @@ impl MetaServer {
 
     /// Does a server wait for this leader's permission to restart?
     pub(super) fn is_permitting_restarts(&self) -> bool {
-        self.upgrade.is_permitting.load(Ordering::Relaxed)
+        self.state.is_permitting.load(Ordering::Relaxed)
     }
 
     /// Asks for permission whenever this server wants to restart. Never returns.
@@ -83,8 +84,10 @@ impl MetaServer {
 }
 
 #[derive(Clone)]
-pub(super) struct UpgradeService {
-    pub(super) server: Arc<MetaServer>,
+pub(crate) struct UpgradeService {
+    pub(crate) leaders: Arc<Leaders>,
+    pub(crate) health: Health,
+    pub(crate) state: Arc<UpgradeState>,
 }
 
 impl Process for UpgradeService {
@@ -93,11 +96,10 @@ impl Process for UpgradeService {
         _: Call,
         request: DescribeProcessRequest,
     ) -> Result<ProcessReport, Status> {
-        let server = &self.server;
-        let mut report = server.config.process.describe(request, server.env.clock().now())?;
-        report.incarnation = server.upgrade.incarnation;
-        for group in server.replicas.groups() {
-            let Some(view) = server.serving_view(group).await else { continue };
+        let mut report = self.config.process.describe(request, self.now())?;
+        report.incarnation = self.state.incarnation;
+        for group in self.replicas.groups() {
+            let Some(view) = self.serving_view(group).await else { continue };
             let replica = view.answer.replica.map_or(0, |replica| replica.0);
             let (term, applied) = (view.answer.term, view.applied);
             match group {
@@ -115,55 +117,54 @@ impl Process for UpgradeService {
     ) -> Result<PermitRestartReply, Status> {
         // This server may have been elected since the survey.
         let must_hand_over = |view: GroupView| leads(&view) && view.answer.members.voters().len() > 1;
-        for group in self.server.replicas.groups() {
-            let is_refused = self.server.serving_view(group).await.is_some_and(must_hand_over);
+        for group in self.replicas.groups() {
+            let is_refused = self.serving_view(group).await.is_some_and(must_hand_over);
             if plant!("leader-restarts-without-handover", is_refused, false) {
                 return Ok(PermitRestartReply { accepted: false });
             }
         }
-        Ok(self.server.config.process.restart.on_permit(request, self.server.env.clock().now()))
+        Ok(self.config.process.restart.on_permit(request, self.now()))
     }
 }
 
 impl Upgrade for UpgradeService {
     async fn upgrade_status(&self, _: Call, _: UpgradeStatusRequest) -> Result<UpgradeStatusReply, Status> {
-        let (survey, _) = self.server.survey(None, SURVEY_TIMEOUT).await?;
-        let obstacle = self.server.upgrade.obstacle().clone();
+        let (survey, _) = self.survey(None, SURVEY_TIMEOUT).await?;
+        let obstacle = self.state.obstacle().clone();
         let (level, leader) = (survey.level.get().into(), survey.leader.0);
         Ok(UpgradeStatusReply { level, leader, servers: survey.servers, obstacle })
     }
 
     async fn finish_upgrade(&self, _: Call, _: FinishUpgradeRequest) -> Result<FinishUpgradeReply, Status> {
-        let server = &self.server;
-        let deciding = server.upgrade.deciding.lock().await;
-        let (survey, _) = server.survey(None, SURVEY_TIMEOUT).await?;
+        let deciding = self.state.deciding.lock().await;
+        let (survey, _) = self.survey(None, SURVEY_TIMEOUT).await?;
         let (level, refusal) = match survey.level_to_reach() {
             Ok(level) => (level, String::new()),
             Err(refusal) => (survey.level, refusal),
         };
         let raised = level > survey.level;
         if raised {
-            server.check_unchanged(&survey).await?;
-            server.upgrade.planner().start_over();
-            server.group()?.propose(CommandKind::RaiseLevel { level }).await?;
-            server.env.note(Event::Info(format!("the cluster now writes the formats of level {level}")));
+            self.check_unchanged(&survey).await?;
+            self.state.planner().start_over();
+            self.group()?.propose(CommandKind::RaiseLevel { level }).await?;
+            self.env.note(Event::Info(format!("the cluster now writes the formats of level {level}")));
         }
         drop(deciding);
         // Also without a rise, to complete an earlier call.
         if refusal.is_empty()
-            && let Err(status) = server.ask_all(Follow).await
+            && let Err(status) = self.ask_all(Follow).await
         {
             let why = format!("level {level} is final, but not all groups confirm it: {}", status.message);
-            return Err(Status::new(Code::Unavailable, why));
+            return Err(Status::unavailable(why));
         }
-        let build = server.config.rpc.build.to_owned();
+        let build = self.config.rpc.build.to_owned();
         Ok(FinishUpgradeReply { level: level.get().into(), raised, build, refusal })
     }
 
     async fn ask_restart(&self, _: Call, _: AskRestartRequest) -> Result<AskRestartReply, Status> {
-        self.server.leading().await?;
-        if !self.server.upgrade.is_permitting.swap(true, Ordering::Relaxed) {
-            self.server.env.spawn("permit restarts", restarts::run(self.server.clone()));
+        self.leading().await?;
+        if !self.state.is_permitting.swap(true, Ordering::Relaxed) {
+            self.env.spawn("permit restarts", restarts::run(self.clone()));
         }
         Ok(AskRestartReply {})
     }

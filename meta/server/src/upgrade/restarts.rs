@@ -1,7 +1,8 @@
 //! The leader's task that permits restarts. It runs only while a server waits.
 
-use crate::MetaServer;
+use super::UpgradeService;
 use crate::groups::{Leader, Leadership, Question, SCAN_TIMEOUT, Share, question};
+use crate::health::Health;
 use crate::layout::HandOver;
 use futures::future::join_all;
 use mooseng_core::env::sleep;
@@ -16,7 +17,7 @@ use mooseng_meta_raft::inbox::Lane;
 use mooseng_meta_state::State;
 use mooseng_net::process::PERMIT_WINDOW;
 use mooseng_net::proto::upgrade::{PermitRestartRequest, SurveyId, SurveyedServer};
-use mooseng_net::rpc::{Code, Status};
+use mooseng_net::rpc::Status;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,45 +30,45 @@ const SURVEY_TIMEOUT: Duration = Duration::from_millis(400);
 const BATCH_SLICES: usize = 20_000;
 const SLICE_BYTES: usize = 48;
 
-pub(super) async fn run(server: Arc<MetaServer>) {
+pub(super) async fn run(upgrade: UpgradeService) {
     let mut slices = None;
     loop {
-        let deciding = server.upgrade.deciding.lock().await;
-        let began = server.env.clock().now();
-        let Ok((survey, state)) = server.survey(Some(began.as_nanos()), SURVEY_TIMEOUT).await else { break };
-        let step = server.upgrade.planner().decide(&survey, slices.take(), server.env.clock().now());
+        let deciding = upgrade.state.deciding.lock().await;
+        let began = upgrade.now();
+        let Ok((survey, state)) = upgrade.survey(Some(began.as_nanos()), SURVEY_TIMEOUT).await else { break };
+        let step = upgrade.state.planner().decide(&survey, slices.take(), upgrade.now());
         match &step {
             RestartStep::Idle => break,
             RestartStep::Wait | RestartStep::CheckSlices => {}
-            RestartStep::Blocked(why) => server.set_obstacle(why),
-            RestartStep::Permit(next) => server.permit(next, survey.term, began).await,
+            RestartStep::Blocked(why) => upgrade.set_obstacle(why),
+            RestartStep::Permit(next) => upgrade.permit(next, survey.term, began).await,
             RestartStep::HandOver(target) => {
-                let (Ok(handle), target) = (server.group(), *target) else { break };
+                let (Ok(handle), target) = (upgrade.group(), *target) else { break };
                 // If that fails, a later survey repeats it.
                 let _ = handle.ask(Lane::Report, |reply| Input::Transfer { target, reply }).await;
             }
             RestartStep::HandOverGroups(targets) => {
                 let mut calls = Vec::new();
                 for (group, target) in targets {
-                    calls.push(server.ask(*group, HandOver { target: *target }));
+                    calls.push(upgrade.ask(*group, HandOver { target: *target }));
                 }
                 join_all(calls).await;
             }
         }
         drop(deciding);
         match step {
-            RestartStep::CheckSlices => slices = Some(server.check_slices(state, &survey).await),
-            _ => sleep(&server.env, SURVEY_PAUSE).await,
+            RestartStep::CheckSlices => slices = Some(upgrade.check_slices(state, &survey).await),
+            _ => sleep(&upgrade.env, SURVEY_PAUSE).await,
         }
     }
-    server.set_obstacle("");
-    server.upgrade.planner().start_over();
-    server.upgrade.is_permitting.store(false, Ordering::Relaxed);
+    upgrade.set_obstacle("");
+    upgrade.state.planner().start_over();
+    upgrade.state.is_permitting.store(false, Ordering::Relaxed);
 }
 
-impl MetaServer {
+impl UpgradeService {
     fn set_obstacle(&self, why: &str) {
-        let before = std::mem::replace(&mut *self.upgrade.obstacle(), why.to_owned());
+        let before = std::mem::replace(&mut *self.state.obstacle(), why.to_owned());
         if before != why && !why.is_empty() {
             self.env.note(Event::Note(format!("restarts wait: {why}")));
         }
@@ -83,12 +84,12 @@ impl MetaServer {
             // A server may stop before its reply is sent.
             Ok(_) | Err(_) => {}
         }
-        self.upgrade.planner().on_permit(next.clone(), self.env.clock().now());
+        self.state.planner().on_permit(next.clone(), self.now());
         self.env.note(Event::Info(format!("{} may restart", name(next))));
     }
 
     async fn check_slices(&self, root: State, survey: &BuildSurvey) -> Result<(), String> {
-        let mut pass = self.count_slices(root.clone()).await?;
+        let mut pass = self.health.count_slices(root.clone()).await?;
         if plant!("restart-ignores-slices-of-other-groups", false, true) {
             return check_slices(&pass, survey);
         }
@@ -103,11 +104,13 @@ impl MetaServer {
         let (survey, _) = self.survey(None, SURVEY_TIMEOUT).await.map_err(|status| status.message)?;
         check_slices(&pass, &survey)
     }
+}
 
+impl Health {
     /// Counts all slices of one group. It reports none if only the trash lacks parts, and repair cannot change that.
-    async fn count_slices(&self, state: State) -> Result<HealthPass, String> {
+    pub(crate) async fn count_slices(&self, state: State) -> Result<HealthPass, String> {
         let registry = self.tables(state.group()).with_registry(|registry| registry.clone());
-        let now = self.env.clock().now();
+        let now = self.now();
         let view = HealthView::new(&state, registry, now).ok_or("a chunk server has sent no heartbeat")?;
         let bytes = state.live.len().min(BATCH_SLICES) * SLICE_BYTES;
         let (input, mut counter) = (Arc::new((state, view)), HealthCounter::default());
@@ -151,17 +154,17 @@ pub(crate) struct CountedSlices {
 
 mooseng_core::fields!(struct CountedSlices { incomplete, parts });
 
-question!(111 => CountSlices);
+question!(111 => CountSlices -> Share<CountedSlices>);
 
 /// Counts all slices of one state.
 impl Question for CountSlices {
     const TIMEOUT: Duration = SCAN_TIMEOUT;
     const LEADERSHIP: Leadership = Leadership::Informed;
-    type Answer = Share<CountedSlices>;
 
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
-        let pass = leader.server.count_slices(leader.state.clone()).await;
-        let pass = pass.map_err(|why| Status::new(Code::Invalid, why))?;
+        let health = Health { leaders: leader.leaders.clone() };
+        let pass = health.count_slices(leader.state.clone()).await;
+        let pass = pass.map_err(Status::invalid)?;
         Ok(leader.share(CountedSlices { incomplete: pass.counts.incomplete(), parts: pass.parts }))
     }
 }

@@ -1,6 +1,6 @@
 //! Asks every member and chunk server for its build.
 
-use crate::MetaServer;
+use super::UpgradeService;
 use crate::groups::{Leader, Proto, Question, put_question, question, read_answer};
 use futures::future::{join, join_all};
 use mooseng_core::env::Address;
@@ -24,7 +24,7 @@ use std::time::Duration;
 /// Max bytes of each text in a report.
 const TEXT_BYTES_MAX: usize = 255;
 
-impl MetaServer {
+impl UpgradeService {
     /// Fails unless this server leads. A permit may follow if the survey has a `number`. Also returns the state from
     /// before the calls.
     pub(super) async fn survey(
@@ -33,7 +33,7 @@ impl MetaServer {
         timeout: Duration,
     ) -> Result<(BuildSurvey, State), Status> {
         let (_, view, state) = self.confirmed(GroupId::ROOT).await?;
-        let (term, deadline) = (view.answer.term, self.env.clock().now() + timeout);
+        let (term, deadline) = (view.answer.term, self.now() + timeout);
         let request = &DescribeProcessRequest { survey: number.map(|number| SurveyId { term, number }) };
         let ask = |server: SurveyedServer| async move {
             let report = self.process_client(&server).describe_process(request, deadline).await.ok();
@@ -59,7 +59,7 @@ impl MetaServer {
             servers,
             groups: groups.collect(),
         };
-        self.upgrade.planner().mark_restarting(&mut survey, self.env.clock().now());
+        self.state.planner().mark_restarting(&mut survey, self.now());
         Ok((survey, state))
     }
 
@@ -81,7 +81,7 @@ impl MetaServer {
     }
 
     fn all_servers(&self, view: &GroupView, state: &State) -> Vec<SurveyedServer> {
-        let (now, dead_after) = (self.env.clock().now(), self.config.driver.voter_dead_after);
+        let (now, dead_after) = (self.now(), self.config.driver.voter_dead_after);
         let members = view.answer.members.iter().map(|(replica, member)| SurveyedServer {
             server: member.server.0,
             kind: if member.votes() { ServerKind::Voter } else { ServerKind::Learner }.into(),
@@ -124,16 +124,15 @@ impl MetaServer {
     }
 }
 
-question!(110 => Survey);
+question!(110 => Survey -> Proto<GroupSurvey>);
 
 /// The group's members, as its leader sees them.
 impl Question for Survey {
     /// A permit must follow its survey soon.
     const TIMEOUT: Duration = Duration::from_millis(400);
-    type Answer = Proto<GroupSurvey>;
 
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
-        Ok(Proto(group_survey(leader.group, leader.server.identity.server, &leader.view)))
+        Ok(Proto(group_survey(leader.group, leader.leaders.identity.server, &leader.view)))
     }
 }
 

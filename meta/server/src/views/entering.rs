@@ -1,8 +1,7 @@
 //! Decides in which snapshots a user reaches a directory. The ascents follow a snapshot's parents up to its root, and
 //! the live ones from there. The ancestors of that time count, too. A root below an export must have been there since the snapshot.
 
-use super::{PAUSE, PAUSES_MAX};
-use crate::MetaServer;
+use super::{PAUSE, PAUSES_MAX, ViewReader};
 use crate::groups::{Leader, Question, question, stay};
 use futures::future::try_join_all;
 use mooseng_core::env::sleep;
@@ -53,19 +52,17 @@ impl User {
     }
 }
 
-question!(120 => Ascend { ascents: Ascents });
+question!(120 => Ascend { ascents: Ascents } -> Ascents);
 
 /// Continues one user's ascents as far as this group can.
 impl Question for Ascend {
-    type Answer = Ascents;
-
     async fn answer(mut self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         self.ascents.advance(&leader.state);
         Ok(self.ascents)
     }
 }
 
-impl MetaServer {
+impl ViewReader {
     /// Those of the snapshots in which the user reaches the directory, each with its depth there.
     pub(super) async fn enter(
         &self,
@@ -145,7 +142,7 @@ impl MetaServer {
             return Ok(None);
         }
         let Some(export) = &user.export else { return Ok(Some(MoveTime::MIN)) };
-        self.finish_residence(export, Residence::of(root).advance(state, export)).await.map(Some)
+        self.reach.finish_residence(export, Residence::of(root).advance(state, export)).await.map(Some)
     }
 
     /// Asks all groups at which an ascent stands, until each has ended.
@@ -154,10 +151,7 @@ impl MetaServer {
         for _ in 0..ROUNDS_MAX {
             let mut places: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
             for (place, ascent) in ascents.iter().enumerate().filter(|(_, ascent)| ascent.end.is_none()) {
-                places
-                    .entry(self.known_groups.slots().table.owner(ascent.at.slot()))
-                    .or_default()
-                    .push(place);
+                places.entry(self.owner_of(ascent.at.slot())).or_default().push(place);
             }
             if places.is_empty() {
                 return Ok(());

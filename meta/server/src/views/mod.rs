@@ -5,7 +5,10 @@ mod entering;
 pub(crate) use entering::Ascend;
 
 use crate::MetaServer;
-use crate::exports::requester;
+use crate::exports::{Reach, requester};
+use crate::groups::Leaders;
+use crate::sessions::Sessions;
+use crate::volumes::VolumeSafety;
 use entering::User;
 use mooseng_core::env::sleep;
 use mooseng_core::export::{Export, Operation, Operations};
@@ -22,7 +25,7 @@ use mooseng_net::proto::views::{
     LastEarlyPurgeReply, LastEarlyPurgeRequest, QueryViewReply, QueryViewRequest, ReachedSnapshot,
     SnapshotsOfReply, SnapshotsOfRequest, Views,
 };
-use mooseng_net::rpc::{Call, Code, Status};
+use mooseng_net::rpc::{Call, Status};
 use mooseng_net::slot_map::wrong_group;
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
@@ -58,7 +61,15 @@ impl<'a> Source<'a> {
     }
 }
 
-impl MetaServer {
+#[derive(Clone)]
+pub(crate) struct ViewReader {
+    pub(crate) leaders: Arc<Leaders>,
+    pub(crate) reach: Reach,
+    pub(crate) sessions: Sessions,
+    pub(crate) safety: VolumeSafety,
+}
+
+impl ViewReader {
     /// The state of a group that this server leads. Fails unless the session is the caller's, so each mount has a gate.
     async fn state_for(&self, group: GroupId, source: Source<'_>) -> Result<State, Status> {
         let (.., state) = self.confirmed(group).await?;
@@ -66,7 +77,7 @@ impl MetaServer {
         {
             return Ok(state);
         }
-        Err(self.refuse_session(source.session).await)
+        Err(self.sessions.refuse_session(source.session).await)
     }
 
     /// A state with all that was removed before the call, also by transactions of other groups.
@@ -128,7 +139,7 @@ impl MetaServer {
             asked.snapshot = self.await_snapshot(&state, inode, number).await?;
         }
         if asked.view == View::Trash {
-            Box::pin(self.await_safe_trash(&state, inode)).await?;
+            Box::pin(self.safety.await_safe_trash(&state, inode)).await?;
         }
         let needs_ascent = source.gate(&state).is_some_and(|gate| gate.needs_ascent(&asked));
         if needs_ascent {
@@ -141,7 +152,7 @@ impl MetaServer {
     }
 
     fn demand_separation(&self, group: GroupId, separation: Separation) -> Status {
-        let now = self.env.clock().now();
+        let now = self.now();
         let mut planner = self.tables(group).planner.lock().unwrap_or_else(PoisonError::into_inner);
         match separation {
             Separation::Mixed { file, offset } => planner.demand(file, offset, now),
@@ -178,7 +189,7 @@ impl Views for ViewsService {
         let server = &self.server;
         let view = convert::view("view", request.view)?;
         if view == View::Live {
-            return Err(Status::new(Code::Invalid, "view: name the trash or a snapshot"));
+            return Err(Status::invalid("view: name the trash or a snapshot"));
         }
         let mut asked = ViewQuery {
             view,
@@ -197,19 +208,19 @@ impl Views for ViewsService {
             session: convert::session("session", request.session)?,
             requester: requester.as_deref(),
         };
-        server.with_session(server.named_group(request.group)?, source.session).await?;
+        server.sessions.in_group(request.group, source.session).await?;
         let group = convert::group(request.group);
         let queried = asked.query.inode();
         let map_offset = if let Query::Map { offset, .. } = asked.query { Some(offset) } else { None };
-        let read = |asked| Box::pin(server.read_view(group, source, asked));
-        let (answer, index) = server.until_decided(source.requester, asked, read).await?;
+        let read = |asked| Box::pin(server.views.read_view(group, source, asked));
+        let (answer, index) = server.reach.until_decided(source.requester, asked, read).await?;
         if let Err(Separation::Mixed { file, .. } | Separation::FromLaterBytes { file, .. }) = &answer {
-            Box::pin(server.refuse_erased(group, *file, map_offset.unwrap_or(0))).await?;
+            Box::pin(server.locations.refuse_erased(group, *file, map_offset.unwrap_or(0))).await?;
         }
-        let mut answer = answer.map_err(|separation| server.demand_separation(group, separation))?;
-        server.note_request(&call, source.requester, &answer.outcome);
+        let mut answer = answer.map_err(|separation| server.views.demand_separation(group, separation))?;
+        server.notes.note_request(&call, source.requester, &answer.outcome);
         if let (Some(offset), Ok(map)) = (map_offset, &mut answer.outcome) {
-            Box::pin(server.complete_map(offset, map)).await?;
+            Box::pin(server.locations.complete_map(offset, map)).await?;
         }
         Ok(QueryViewReply {
             outcome: Some((&answer.outcome).into()),
@@ -230,8 +241,8 @@ impl Views for ViewsService {
             session: convert::session("session", request.session)?,
             requester: requester.as_deref(),
         };
-        self.server.with_session(self.server.named_group(request.group)?, source.session).await?;
-        let state = self.server.state_for(convert::group(request.group), source).await?;
+        self.server.sessions.in_group(request.group, source.session).await?;
+        let state = self.server.views.state_for(convert::group(request.group), source).await?;
         Ok(LastEarlyPurgeReply { time: state.early_purge().map(|purge| purge.time.0) })
     }
 
@@ -247,7 +258,7 @@ impl Views for ViewsService {
             session: convert::session("session", request.session)?,
             requester: requester.as_deref(),
         };
-        let state = self.server.state_for(GroupId::ROOT, source).await?;
+        let state = self.server.views.state_for(GroupId::ROOT, source).await?;
         let export = source.export();
         let listing = Operations::those([(request.name.is_empty(), Operation::Readdir)]);
         if export.as_ref().is_some_and(|export| !export.rule.history || export.rule.permit(listing).is_err())
@@ -256,14 +267,14 @@ impl Views for ViewsService {
         }
         let catalog = state.catalog();
         let above = match catalog.count() > limit!(FEW_SNAPSHOTS, 3) {
-            true => Box::pin(self.server.snapshots_above(catalog.clone(), directory)).await,
+            true => Box::pin(self.server.history.snapshots_above(catalog.clone(), directory)).await,
             false => None,
         };
         let all = || catalog.after(SnapshotNumber(0)).map(|(number, _)| number).collect();
         let (page, next) =
             candidates(&catalog, above.unwrap_or_else(all), directory, request.after, &request.name);
         let user = User::new(&caller, export, convert::inode("top", request.top)?);
-        let entered = Box::pin(self.server.enter(&state, &user, directory, page)).await?;
+        let entered = Box::pin(self.server.views.enter(&state, &user, directory, page)).await?;
         let shown = entered.iter().map(|(snapshot, _)| (View::Snapshot(snapshot.number), directory));
         let proofs = source.requester.and_then(|requester| requester.prove_past(shown, &[]));
         let snapshots = entered.into_iter().map(|(snapshot, depth)| ReachedSnapshot {

@@ -3,7 +3,7 @@
 //! A held reply keeps its leases. To the client and to the lease table, it is a message that the network has delayed.
 
 use super::{PROPOSALS_MAX, volume_id};
-use crate::MetaServer;
+use crate::groups::Leaders;
 use mooseng_core::delegation::LateTerms;
 use mooseng_core::env::timeout_at;
 use mooseng_core::id::{IdKind, InodeId, SessionId, VolumeId};
@@ -19,6 +19,7 @@ use mooseng_meta_state::command::{CommandKind, Plan, Reply};
 use mooseng_meta_state::volumes::is_root;
 use mooseng_net::rpc::{Code, Status};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A client gives up an attempt after 300 ms.
@@ -37,7 +38,7 @@ pub(crate) fn given_plan(
     is_operator: bool,
 ) -> Result<Option<Box<Plan>>, Status> {
     if replacements.len() > op.inodes().len() {
-        return Err(Status::new(Code::Invalid, "replacements: send at most one for each inode"));
+        return Err(Status::invalid("replacements: send at most one for each inode"));
     }
     if number == 0 {
         return Ok((!replacements.is_empty()).then(|| Box::new(Plan { replacements, ..Plan::default() })));
@@ -46,7 +47,7 @@ pub(crate) fn given_plan(
         return Err(Status::new(Code::Denied, "attached_volume: only an operator may attach a volume"));
     }
     if !matches!(op, Op::Mkdir { parent, .. } if parent.volume().is_none()) {
-        return Err(Status::new(Code::Invalid, "attached_volume: choose a directory outside all volumes"));
+        return Err(Status::invalid("attached_volume: choose a directory outside all volumes"));
     }
     Ok(Some(Box::new(Plan { new_inode: Some(volume_id(number)?.root()), ..Plan::default() })))
 }
@@ -69,7 +70,12 @@ fn pending() -> ChangeReply {
     ChangeReply::cached(Reply::Forwarded, 0)
 }
 
-impl MetaServer {
+#[derive(Clone)]
+pub(crate) struct VolumeSafety {
+    pub(crate) leaders: Arc<Leaders>,
+}
+
+impl VolumeSafety {
     /// Proposes a change as often as that takes. [`Reply::Forwarded`] means that it still waits for other regions.
     /// If the client `accepts_unsafe` changes, a success does not wait for them: see [`Self::is_unsafe`].
     pub(crate) async fn change_in_volume<F: Future<Output = Result<ChangeReply, Status>>>(
@@ -81,7 +87,7 @@ impl MetaServer {
         accepts_unsafe: bool,
         send: impl Fn(CommandKind, ClientState) -> F,
     ) -> Result<ChangeReply, Status> {
-        let began = self.env.clock().now();
+        let began = self.now();
         let mut is_forwarded = false;
         for _ in 0..PROPOSALS_MAX {
             let done = match send(kind.clone(), client.clone()).await {
@@ -159,7 +165,7 @@ impl MetaServer {
         let shows_any_inode = matches!(outcome, Ok(Answer::Lock { .. } | Answer::Usage { .. }));
         for (volume, inodes) in volumes {
             let shown = Shown { index: *index, inodes: (!shows_any_inode).then_some(inodes), request: None };
-            let now = self.env.clock().now();
+            let now = self.now();
             let until = now + deadline.since(now).saturating_sub(REPLY_MARGIN).min(READ_WAIT_MAX);
             let awaited = Box::pin(self.await_safety(handle, volume, shown, until)).await;
             awaited.map_err(|_| Status::overloaded("the volume waits for a majority of its regions"))?;
@@ -172,7 +178,7 @@ impl MetaServer {
         let Some(volume) = plant!("trash-read-before-safe", inode.volume(), None) else { return Ok(()) };
         let handle = self.replicas.serving(state.group())?;
         let shown = Shown { index: state.applied(), inodes: Some(vec![inode]), request: None };
-        let awaited = self.await_safety(&handle, volume, shown, self.env.clock().now() + ATTEMPT_MAX).await;
+        let awaited = self.await_safety(&handle, volume, shown, self.now() + ATTEMPT_MAX).await;
         awaited.map_err(|_| Status::overloaded("the volume waits for a majority of its regions"))
     }
 
@@ -183,7 +189,7 @@ impl MetaServer {
         shown: Shown,
         until: Instant,
     ) -> Result<(), Denied> {
-        let deadline = until.max(self.env.clock().now() + CHECK_MIN);
+        let deadline = until.max(self.now() + CHECK_MIN);
         let call = handle.call_volume(volume, |reply| VolumeCall::AwaitSafety { shown, reply });
         timeout_at(&self.env, deadline, call).await.unwrap_or(Err(Denied::Overloaded))
     }

@@ -128,7 +128,7 @@ impl MetaServer {
                 other => return Err(crate::namespace::refused(&other)),
             }
         }
-        let reports = self.gateway_reports.live(self.env.clock().now());
+        let reports = self.gateway_reports.live(self.now());
         Ok(FederationReply::Current {
             federation: Box::new(state.federation().cloned().unwrap_or_default()),
             contact: own_contact(&state),
@@ -138,7 +138,7 @@ impl MetaServer {
 
     /// Returns the command that records a new gateway, or its new addresses, or that forgets a former one.
     fn take_gateway_report(&self, state: &State, report: GatewayReport) -> Option<FederationCommand> {
-        let at = self.env.clock().now();
+        let at = self.now();
         let entry = report.gateway.clone();
         self.gateway_reports.live(at).insert(entry.name.clone(), ReceivedReport { report, at });
         let recorded = state.federation().and_then(|federation| federation.gateways.get(&entry.name));
@@ -155,7 +155,7 @@ impl MetaServer {
         let (_, _, state) = self.leading().await?;
         let federation = state.federation().cloned().unwrap_or_default();
 
-        let reports = self.gateway_reports.live(self.env.clock().now());
+        let reports = self.gateway_reports.live(self.now());
         let gateways = reports.values().map(|received| received.report.clone()).collect();
         let report = RegionReport { region: federation.region, table: federation.table, gateways };
         Ok(if caller == Role::Operator { report } else { without_names(report) })

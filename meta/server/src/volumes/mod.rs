@@ -6,7 +6,7 @@ mod images;
 mod silences;
 mod snapshots;
 
-pub(crate) use clients::{given_plan, with_terms};
+pub(crate) use clients::{VolumeSafety, given_plan, with_terms};
 pub(crate) use federation::GatewayReports;
 pub(crate) use images::VolumeImages;
 pub(crate) use snapshots::RaiseVolume;
@@ -49,11 +49,11 @@ pub(super) struct VolumesService {
 
 fn volume_id(number: u32) -> Result<VolumeId, Status> {
     let volume = u16::try_from(number).ok().and_then(VolumeId::new);
-    volume.ok_or_else(|| Status::new(Code::Invalid, "volume: must be 1 to 4095"))
+    volume.ok_or_else(|| Status::invalid("volume: must be 1 to 4095"))
 }
 
 fn decode<T: Field>(body: &[u8]) -> Result<T, Status> {
-    T::from_bytes(body).map_err(|field| Status::new(Code::Invalid, format!("body: invalid {field}")))
+    T::from_bytes(body).map_err(|field| Status::invalid(format!("body: invalid {field}")))
 }
 
 fn may_propose(command: &VolumeCommand, is_operator: bool) -> bool {
@@ -102,7 +102,7 @@ impl Volumes for VolumesService {
             reply => reply?,
         };
         if let VolumeReply::Map { stored, .. } = &mut reply {
-            self.server.open_slices(&mut stored.slices)?;
+            self.server.keys.open_slices(&mut stored.slices)?;
             reply = end_before_erased(reply);
         }
         let proofs = match (&reply, &called.requester) {
@@ -126,7 +126,7 @@ impl Volumes for VolumesService {
 
 /// The target of one `CallVolume`.
 struct CalledVolume<'a> {
-    server: &'a Arc<MetaServer>,
+    server: &'a MetaServer,
     group: GroupId,
     handle: FileServiceHandle,
     volume: VolumeId,
@@ -205,9 +205,9 @@ impl CalledVolume<'_> {
         if !may_propose(&command, self.requester.is_none()) {
             return Err(Status::new(Code::Denied, "command: this role may not propose it"));
         }
-        let handle = self.server.with_session((self.group, self.handle.clone()), session).await?;
+        let handle = self.server.sessions.with_session((self.group, self.handle.clone()), session).await?;
         if matches!(command, VolumeCommand::Member(MemberCommand::SetPhase(Phase::Dropped)))
-            && Box::pin(self.server.has_snapshots_in(self.volume)).await?
+            && Box::pin(self.server.history.has_snapshots_in(self.volume)).await?
         {
             return Ok(VolumeReply::Failed(VolumeError::Refused(federation::HAS_SNAPSHOTS.to_owned())));
         }
@@ -230,7 +230,7 @@ impl CalledVolume<'_> {
                 Reply::Recall(inodes) => step.recalled.extend(inodes),
                 Reply::Volume(Ok(())) => return self.progress(None).await,
                 Reply::Volume(Err(error)) => return Ok(VolumeReply::Failed(error)),
-                Reply::UnknownSession => return Err(self.server.refuse_session(session).await),
+                Reply::UnknownSession => return Err(self.server.sessions.refuse_session(session).await),
                 other => return Err(crate::namespace::refused(&other)),
             }
         }

@@ -2,6 +2,7 @@
 
 use crate::groups::{Leader, question};
 use crate::snapshots::{CALL_TIMEOUT, Step};
+use crate::volumes::VolumeSafety;
 use mooseng_core::env::sleep;
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{InodeId, SessionId};
@@ -9,7 +10,7 @@ use mooseng_core::plant;
 use mooseng_meta_service::volumes::Shown;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::volumes::{VolumeStep, is_root};
-use mooseng_net::rpc::{Code, Status};
+use mooseng_net::rpc::Status;
 use mooseng_volume::{VolumeCommand, VolumeError};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,20 +19,20 @@ use std::time::Duration;
 const WAIT_MAX: Duration = Duration::from_millis(1_500);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-question!(134 => RaiseVolume { number: SnapshotNumber, root: InodeId });
+question!(134 => RaiseVolume { number: SnapshotNumber, root: InodeId } -> bool);
 
 /// Raises the number of the root's volume, and waits until all that the snapshot shows is safe. Returns whether the root
 /// existed. Only [`Code::Invalid`] is final.
 impl Step for RaiseVolume {
     const TIMEOUT: Duration = CALL_TIMEOUT;
-    type Value = bool;
 
-    async fn execute(self, leader: Leader<'_>) -> Result<Self::Value, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        let safety = VolumeSafety { leaders: leader.leaders.clone() };
         let Self { number, root } = self;
-        let Leader { server, handle, state, .. } = leader;
+        let Leader { leaders, handle, state, .. } = leader;
         drop(state);
         let Some(volume) = root.volume() else { return Ok(false) };
-        let end = server.env.clock().now() + WAIT_MAX;
+        let end = leaders.now() + WAIT_MAX;
         let command = VolumeCommand::Snapshot(number);
         let step = Box::new(VolumeStep { volume, session: SessionId(0), recalled: BTreeSet::new(), command });
         let index = loop {
@@ -40,11 +41,9 @@ impl Step for RaiseVolume {
                 Reply::Volume(Ok(())) => break index,
                 Reply::Volume(Err(VolumeError::Unknown)) => return Ok(false),
                 Reply::Volume(Err(VolumeError::Refused(line))) => {
-                    return Err(Status::new(Code::Invalid, line));
+                    return Err(Status::invalid(line));
                 }
-                Reply::Volume(Err(_)) if server.env.clock().now() < end => {
-                    sleep(&server.env, RETRY_PAUSE).await
-                }
+                Reply::Volume(Err(_)) if leaders.now() < end => sleep(&leaders.env, RETRY_PAUSE).await,
                 Reply::Volume(Err(_)) => {
                     return Err(Status::overloaded(
                         "the volume still merges changes or fetches their data; on full disks, remove old snapshots",
@@ -55,7 +54,7 @@ impl Step for RaiseVolume {
         };
         if plant!("snapshot-before-safe", true, false) {
             let awaited =
-                server.await_safety(&handle, volume, Shown { index, inodes: None, request: None }, end);
+                safety.await_safety(&handle, volume, Shown { index, inodes: None, request: None }, end);
             awaited
                 .await
                 .map_err(|_| Status::overloaded("the volume waits for a majority of its regions"))?;

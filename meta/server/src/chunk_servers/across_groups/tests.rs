@@ -3,17 +3,15 @@
 use super::*;
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::Address;
-use mooseng_core::id::ReplicaId;
-use mooseng_core::id::{SliceId, Slot};
+use mooseng_core::id::{ReplicaId, SliceId, Slot};
 use mooseng_core::label::Label;
 use mooseng_core::namespace::{Refusal, SliceInfo};
 use mooseng_core::setting::Drain;
 use mooseng_core::slot_table::Ownership;
 use mooseng_meta_maintenance::registry::ServerLiveness;
-use mooseng_meta_state::LayoutCommand;
-use mooseng_meta_state::StateConfig;
 use mooseng_meta_state::fixtures::{apply_next, at_second};
 use mooseng_meta_state::image::{image, restore};
+use mooseng_meta_state::{LayoutCommand, StateConfig};
 
 const GROUP: GroupId = GroupId(2);
 const SERVERS: [ServerId; 3] = [ServerId(1), ServerId(2), ServerId(3)];

@@ -1,7 +1,7 @@
 //! Weighs the groups, and takes the steps of [`GroupBalancer`]. Only the root group's leader does.
 
-use crate::MetaServer;
-use crate::groups::Proto;
+use super::LayoutService;
+use crate::groups::{Leaders, Proto};
 use crate::slots::Give;
 use futures::future::join_all;
 use mooseng_core::env::sleep;
@@ -15,33 +15,33 @@ use mooseng_meta_state::{Removal, State};
 use mooseng_net::memory::MemoryLevel;
 use mooseng_net::proto::cluster::MetadataMemory;
 use mooseng_net::proto::groups::GroupWeight;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Marks the groups that the balancer has added. It removes no others.
 const NONCE: u64 = 0;
 
-pub(super) async fn measure_loads(server: Arc<MetaServer>, period: Duration) {
+pub(super) async fn measure_loads(layout: LayoutService, period: Duration) {
     loop {
-        sleep(&server.env, period).await;
-        server.slot_loads().end_period(period);
+        sleep(&layout.env, period).await;
+        layout.slot_loads().end_period(period);
     }
 }
 
-pub(super) async fn balance(server: Arc<MetaServer>, pause: Duration) {
-    let mut balancer = GroupBalancer::new(server.config.balance);
+pub(super) async fn balance(layout: LayoutService, pause: Duration) {
+    let mut balancer = GroupBalancer::new(layout.config.balance);
     loop {
-        sleep(&server.env, pause).await;
-        let steps = match server.leading().await {
-            Ok((_, view, root)) if root.is_balancing() && !server.is_permitting_restarts() => {
-                balancer.decide(&server.weigh_cluster(&view, &root))
+        sleep(&layout.env, pause).await;
+        let steps = match layout.leading().await {
+            Ok((_, view, root)) if root.is_balancing() && !layout.upgrade.is_permitting_restarts() => {
+                balancer.decide(&layout.weigh_cluster(&view, &root))
             }
             _ => {
-                balancer = GroupBalancer::new(server.config.balance);
+                balancer = GroupBalancer::new(layout.config.balance);
                 continue;
             }
         };
-        let results = join_all(Vec::from_iter(steps.iter().map(|step| server.take_step(*step)))).await;
+        let results = join_all(Vec::from_iter(steps.iter().map(|step| layout.take_step(*step)))).await;
         for (step, has_moved) in steps.into_iter().zip(results) {
             if let BalanceStep::Give { source, order } = step {
                 balancer.on_order_ended(source, &order, has_moved);
@@ -50,7 +50,7 @@ pub(super) async fn balance(server: Arc<MetaServer>, pause: Duration) {
     }
 }
 
-impl MetaServer {
+impl Leaders {
     pub(crate) fn slot_loads(&self) -> MutexGuard<'_, SlotLoads> {
         self.slot_loads.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -68,13 +68,15 @@ impl MetaServer {
             self.known_groups.reports().weight(group)
         }
     }
+}
 
+impl LayoutService {
     pub(super) fn memory_of(&self, server: ServerId) -> MetadataMemory {
         let known = self.known_groups.memory();
         if server == self.identity.server {
             return known.own();
         }
-        known.of_peer(server, self.env.clock().now()).unwrap_or_default()
+        known.of_peer(server, self.now()).unwrap_or_default()
     }
 
     pub(super) fn weigh_cluster(&self, view: &GroupView, root: &State) -> WeighedCluster {

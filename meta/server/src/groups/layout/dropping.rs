@@ -74,6 +74,7 @@ impl MetaServer {
     async fn is_removed(&self, group: GroupId, is_meant: impl Fn(&SurveyedVoter) -> bool) -> bool {
         plant!("removed-group-keeps-its-replicas", self.known_groups.is_removed(group), false)
             || self
+                .layout
                 .survey_group(group)
                 .await
                 .is_ok_and(|survey| !survey.changing_voters && !has_member(&survey, is_meant))
@@ -81,13 +82,9 @@ impl MetaServer {
 
     async fn fence_if_removed(&self, group: GroupId) -> Option<()> {
         let is_led = |view: &GroupView| {
-            view.leader
-                .as_ref()
-                .is_some_and(|(leader, _)| view.silence(*leader, self.env.clock().now()).is_none())
+            view.leader.as_ref().is_some_and(|(leader, _)| view.silence(*leader, self.now()).is_none())
         };
-        if self.known_groups.is_removed(group)
-            && self.retention.lock().holds_removed(group, self.env.clock().now())
-        {
+        if self.known_groups.is_removed(group) && self.retention.lock().holds_removed(group, self.now()) {
             probe!("the replica of a removed group waits for a reader");
             return None;
         }

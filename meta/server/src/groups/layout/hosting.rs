@@ -1,6 +1,6 @@
 //! Gives this server a replica of each group that the root group places on it.
 
-use super::dropping;
+use super::{LayoutService, dropping};
 use crate::format::{GENESIS, write_first_snapshot};
 use crate::replicas::HostedReplica;
 use crate::replicas::rejoin::{LostReplica, begin_replica};
@@ -37,12 +37,12 @@ fn host(server: &Arc<MetaServer>, journal: &Journal, group: GroupId) {
         groups::start(server);
         env.spawn("memberships checked", dropping::check_memberships(server.clone()));
         env.spawn("placements followed", follow_placements(server.clone(), journal.clone()));
-        env.spawn("replicas balanced", super::placement::balance(server.clone()));
-        env.spawn("groups removed", super::removal::continue_removals(server.clone()));
+        env.spawn("replicas balanced", super::placement::balance(server.layout.clone()));
+        env.spawn("groups removed", super::removal::continue_removals(server.layout.clone()));
         if let Some(pause) = server.config.balance_pause {
-            env.spawn("loads measured", super::balancing::measure_loads(server.clone(), pause));
-            env.spawn("groups balanced", super::balancing::balance(server.clone(), pause));
-            env.spawn("leaders balanced", super::leadership::balance(server.clone(), pause));
+            env.spawn("loads measured", super::balancing::measure_loads(server.layout.clone(), pause));
+            env.spawn("groups balanced", super::balancing::balance(server.layout.clone(), pause));
+            env.spawn("leaders balanced", super::leadership::balance(server.layout.clone(), pause));
         }
         return;
     }
@@ -50,7 +50,7 @@ fn host(server: &Arc<MetaServer>, journal: &Journal, group: GroupId) {
     env.spawn("maintenance", async move {
         owner.unless_removed(group, Box::pin(maintenance::run(owner.clone(), group))).await;
     });
-    env.spawn("group started", make_ready(server.clone(), group));
+    env.spawn("group started", make_ready(server.layout.clone(), group));
     if server.replicas.get(group).is_none() {
         server.replicas.set(group, HostedReplica::Starting);
         env.spawn("group", supervise(server.clone(), journal.clone(), group, GroupStart::Unknown, None));
@@ -58,10 +58,11 @@ fn host(server: &Arc<MetaServer>, journal: &Journal, group: GroupId) {
 }
 
 /// Runs on every server, because any may come to lead the root group.
-async fn make_ready(server: Arc<MetaServer>, group: GroupId) {
-    while server.known_groups.removal(group).is_none() && !server.known_groups.ready().contains(&group) {
-        let _ = server.start_group(group).await;
-        sleep(&server.env, PAUSE).await;
+async fn make_ready(layout: LayoutService, group: GroupId) {
+    let known = &layout.known_groups;
+    while known.removal(group).is_none() && !known.ready().contains(&group) {
+        let _ = layout.start_group(group).await;
+        sleep(&layout.env, PAUSE).await;
     }
 }
 

@@ -1,7 +1,6 @@
 //! Moves the leadership of groups, for the operator and for [`LeaderBalancer`]. Only the root group's leader does.
 
-use super::{invalid, no_such_group, steps_max};
-use crate::MetaServer;
+use super::{LayoutService, no_such_group, steps_max};
 use crate::groups::{Leader, Question, question};
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
@@ -12,21 +11,20 @@ use mooseng_meta_raft::handle::Input;
 use mooseng_meta_raft::inbox::Lane;
 use mooseng_meta_state::LayoutCommand;
 use mooseng_net::proto::upgrade::GroupSurvey;
-use mooseng_net::rpc::{Code, Status};
-use std::sync::Arc;
+use mooseng_net::rpc::Status;
 use std::time::Duration;
 
-pub(super) async fn balance(server: Arc<MetaServer>, pause: Duration) {
+pub(super) async fn balance(layout: LayoutService, pause: Duration) {
     let mut balancer = LeaderBalancer::default();
     loop {
-        sleep(&server.env, pause).await;
-        if server.balance_once(&mut balancer).await.is_none() {
+        sleep(&layout.env, pause).await;
+        if layout.balance_once(&mut balancer).await.is_none() {
             balancer.interrupt();
         }
     }
 }
 
-impl MetaServer {
+impl LayoutService {
     /// Returns `None` if a group does not answer, or servers are restarting.
     async fn balance_once(&self, balancer: &mut LeaderBalancer) -> Option<()> {
         let mut groups = vec![self.survey_group(GroupId::ROOT).await.ok()?];
@@ -36,9 +34,9 @@ impl MetaServer {
                 self.known_groups.reports().survey(group).filter(|survey| survey.leader == leader.0)?.clone(),
             );
         }
-        let (_, _, root) = self.leading().await.ok().filter(|_| !self.is_permitting_restarts())?;
+        let (_, _, root) = self.leading().await.ok().filter(|_| !self.upgrade.is_permitting_restarts())?;
         let is_placed = |survey: &GroupSurvey| {
-            root.is_placed(GroupId(survey.group), ServerId(survey.leader), self.env.clock().wall())
+            root.is_placed(GroupId(survey.group), ServerId(survey.leader), self.wall())
         };
         for (group, target) in balancer.decide(groups, steps_max(&root), is_placed) {
             // The report may be seconds old.
@@ -61,7 +59,7 @@ impl MetaServer {
         let survey = self.survey_group(group).await?;
         let Some(target) = survey.voters.iter().find(|voter| voter.server == server) else {
             let voters: Vec<_> = survey.voters.iter().map(|voter| voter.server.to_string()).collect();
-            return Err(invalid(format!(
+            return Err(Status::invalid(format!(
                 "to: server {server} has no vote; name one of {}",
                 voters.join(", ")
             )));
@@ -69,10 +67,10 @@ impl MetaServer {
         if survey.leader != server && !survey.successors.contains(target) {
             let why =
                 format!("to: server {server} is down, behind or short of disk space; see `mooseng status`");
-            return Err(Status::new(Code::Unavailable, why));
+            return Err(Status::unavailable(why));
         }
         if group != GroupId::ROOT {
-            let time = self.env.clock().wall();
+            let time = self.wall();
             self.commit_layout(LayoutCommand::PlaceLeader { group, server, time }.into()).await?;
         }
         if survey.leader != server {
@@ -91,12 +89,10 @@ impl MetaServer {
     }
 }
 
-question!(50 => HandOver { target: ReplicaId });
+question!(50 => HandOver { target: ReplicaId } -> ());
 
 /// Hands the leadership over to a replica.
 impl Question for HandOver {
-    type Answer = ();
-
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         leader.refuse_root()?;
         Ok(leader.handle.ask(Lane::Report, |reply| Input::Transfer { target: self.target, reply }).await?)

@@ -1,8 +1,7 @@
 //! Logs the servers of each group, for the operator and for [`ReplicaBalancer`]. Only the root group's leader does.
 //! The servers then join and leave, and each group's leader changes its voters.
 
-use super::{invalid, no_such_group, steps_max};
-use crate::MetaServer;
+use super::{LayoutService, no_such_group, steps_max};
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ServerId};
@@ -13,22 +12,21 @@ use mooseng_meta_state::{LayoutCommand, Placement, State};
 use mooseng_net::proto::upgrade::GroupSurvey;
 use mooseng_net::rpc::Status;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 const PAUSE: Duration = Duration::from_millis(500);
 
-pub(super) async fn balance(server: Arc<MetaServer>) {
-    let mut balanced_at = server.env.clock().now();
+pub(super) async fn balance(layout: LayoutService) {
+    let mut balanced_at = layout.now();
     loop {
-        sleep(&server.env, PAUSE).await;
-        let now = server.env.clock().now();
-        let is_due = server.config.balance_pause.is_some_and(|pause| now >= balanced_at + pause);
+        sleep(&layout.env, PAUSE).await;
+        let now = layout.now();
+        let is_due = layout.config.balance_pause.is_some_and(|pause| now >= balanced_at + pause);
         if is_due {
             balanced_at = now;
         }
         // The next round repeats what has failed.
-        let _ = server.balance_replicas(is_due && !server.is_permitting_restarts()).await;
+        let _ = layout.balance_replicas(is_due && !layout.upgrade.is_permitting_restarts()).await;
     }
 }
 
@@ -36,9 +34,9 @@ fn voting_servers(survey: &GroupSurvey) -> BTreeSet<ServerId> {
     survey.voters.iter().map(|voter| ServerId(voter.server)).collect()
 }
 
-impl MetaServer {
+impl LayoutService {
     pub(super) fn candidates(&self, view: &GroupView, root: &State) -> BTreeMap<ServerId, Candidate> {
-        let (roster, now) = (root.roster().unwrap_or_default(), self.env.clock().now());
+        let (roster, now) = (root.roster().unwrap_or_default(), self.now());
         // Of two replicas on one server, the newer comes last.
         let all = view.answer.members.iter().map(|(replica, member)| {
             let entry = roster.servers.get(&member.server).cloned().unwrap_or_default();
@@ -101,7 +99,7 @@ impl MetaServer {
         let alone = self.placing.lock().await;
         let (_, view, root) = self.confirmed(GroupId::ROOT).await?;
         if group == GroupId::ROOT {
-            return Err(invalid("group: every metadata server has group 1; name another one"));
+            return Err(Status::invalid("group: every metadata server has group 1; name another one"));
         }
         if !root.ready_groups().any(|ready| ready == group) {
             return Err(no_such_group(group));
@@ -113,7 +111,7 @@ impl MetaServer {
             3 | 5 if servers.len() == named.len() => {
                 Some(Placement { servers: servers.clone(), pinned: servers.clone() })
             }
-            _ => return Err(invalid("on: name three or five different metadata servers")),
+            _ => return Err(Status::invalid("on: name three or five different metadata servers")),
         };
         if placement.as_ref().map(|new| &new.pinned) != current.map(|current| &current.pinned) {
             let candidates = self.candidates(&view, &root);
@@ -135,5 +133,5 @@ fn check_fit(server: ServerId, candidate: Option<&Candidate>) -> Result<(), Stat
         Some(Candidate { is_down: true, .. }) => "does not answer",
         Some(_) => return Ok(()),
     };
-    Err(invalid(format!("on: server {} {why}; choose one from `mooseng group ls`", server.0)))
+    Err(Status::invalid(format!("on: server {} {why}; choose one from `mooseng group ls`", server.0)))
 }

@@ -1,7 +1,6 @@
 //! Takes groups through the stages of their [`Removal`]. The root group's leader does, and any later one goes on.
 
-use super::{invalid, no_such_group};
-use crate::MetaServer;
+use super::{LayoutService, no_such_group};
 use crate::groups::{Leader, Question, Share, question};
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
@@ -14,7 +13,7 @@ use mooseng_net::proto::groups::RemoveGroupReply;
 use mooseng_net::rpc::Status;
 use mooseng_net::slot_map::listed_slots;
 use std::collections::BTreeMap;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 const PAUSE: Duration = Duration::from_millis(500);
@@ -23,24 +22,24 @@ const RETRY_PAUSE: Duration = Duration::from_secs(3);
 /// Max awaited sessions in a reply.
 const LISTED_MAX: usize = 8;
 
-pub(super) async fn continue_removals(server: Arc<MetaServer>) {
+pub(super) async fn continue_removals(layout: LayoutService) {
     let mut failures = BTreeMap::<GroupId, usize>::new();
     loop {
-        sleep(&server.env, PAUSE).await;
-        let mut unfinished = server.known_groups.removals().clone();
+        sleep(&layout.env, PAUSE).await;
+        let mut unfinished = layout.known_groups.removals().clone();
         unfinished.retain(|_, removal| *removal != Removal::Removed);
         failures.retain(|group, _| unfinished.contains_key(group));
         if unfinished.is_empty() {
-            server.groups_left().clear();
+            layout.groups_left().clear();
         }
         for group in unfinished.into_keys() {
             // The next round repeats what has failed.
-            let _ = Box::pin(server.continue_removal(group, failures.entry(group).or_default())).await;
+            let _ = Box::pin(layout.continue_removal(group, failures.entry(group).or_default())).await;
         }
     }
 }
 
-impl MetaServer {
+impl LayoutService {
     fn groups_left(&self) -> MutexGuard<'_, BTreeMap<SessionId, u64>> {
         self.groups_left.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -66,7 +65,7 @@ impl MetaServer {
     pub(super) async fn remove_group(&self, group: GroupId) -> Result<RemoveGroupReply, Status> {
         let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
         if group == GroupId::ROOT {
-            return Err(invalid("group: every cluster has group 1; name another one"));
+            return Err(Status::invalid("group: every cluster has group 1; name another one"));
         }
         if !(GroupId::ROOT..=root.last_group()).contains(&group) {
             return Err(no_such_group(group));
@@ -133,12 +132,10 @@ impl MetaServer {
     }
 }
 
-question!(51 => Close);
+question!(51 => Close -> Share<Vec<u64>>);
 
 /// Closes a group that has nothing left. Returns its epoch of each slot, or none while it is open.
 impl Question for Close {
-    type Answer = Share<Vec<u64>>;
-
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         leader.refuse_root()?;
         let mut share = leader.share(Vec::new());
