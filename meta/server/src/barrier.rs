@@ -37,13 +37,10 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRIES: u32 = 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
+/// For a backup, each leader opens an image or marks a restore point: see [`BarrierRequest`].
 #[derive(Clone, Copy)]
 pub(crate) enum Purpose {
-    /// As in [`BarrierRequest`]: each leader opens an image, or returns a mark for a restore point.
-    Backup {
-        backup: Option<u64>,
-        image: u64,
-    },
+    Backup { backup: Option<u64>, image: u64 },
     Snapshot(SnapshotNumber),
 }
 
@@ -56,14 +53,6 @@ impl Purpose {
     fn is_backup(self) -> bool {
         matches!(self, Self::Backup { .. })
     }
-
-    async fn end_pause(self, leader: &Leader<'_>) -> Result<(), Status> {
-        match self {
-            Self::Backup { .. } => plant!("pause-outlasts-its-barrier", leader.handle.end_barrier(), ()),
-            Self::Snapshot(number) => leader.handle.barrier(BarrierStep::End(number)).await?,
-        }
-        Ok(())
-    }
 }
 
 pub(crate) struct Barrier<'a> {
@@ -72,6 +61,8 @@ pub(crate) struct Barrier<'a> {
     pub(crate) groups: &'a [GroupId],
     pub(crate) purpose: Purpose,
 }
+
+type Paused = Vec<Proto<PausedGroup>>;
 
 /// What the groups had at a barrier.
 pub(crate) struct Cut {
@@ -83,51 +74,41 @@ pub(crate) struct Cut {
 impl Barrier<'_> {
     /// An attempt at snapshots takes the first round itself, before it logs their numbers.
     pub(crate) async fn run(&self, roots: BTreeSet<InodeId>) -> Result<Cut, Failure> {
-        let purpose = self.purpose;
-        let drained = match purpose {
-            // No group pauses while another has no leader.
-            Purpose::Backup { .. } => Ok(self.all(&Check { is_backup: true }).await?),
-            Purpose::Snapshot(number) => self.all(&Drain { number }).await,
+        let pause = Pause { purpose: self.purpose };
+        let Purpose::Snapshot(number) = self.purpose else {
+            // No group pauses while another has no leader. Every pause ends, even if some calls fail.
+            self.all(&Check { is_backup: true }).await?;
+            return self.confirm(self.all(&pause).await, roots).await;
         };
-        let result = match async {
-            drained?;
-            self.all(&Pause { purpose }).await
-        }
-        .await
-        {
-            // Each group has had the call that ends its pause.
-            Ok(paused) if purpose.is_backup() => return self.confirm(paused, roots).await,
-            Ok(paused) => self.confirm(paused, roots).await,
-            Err(failure) => Err(failure),
+        let rounds = async {
+            self.all(&Drain { number }).await?;
+            self.confirm(Ok(self.all(&pause).await?), roots).await
         };
+        let result = rounds.await;
         if result.is_err() {
-            if !purpose.is_backup() {
-                probe!("a snapshot's barrier is aborted");
-            }
+            probe!("a snapshot's barrier is aborted");
             // If a call fails, the pause ends by itself.
-            let _ = self.round(&Abort { purpose }, false).await;
+            let _ = self.round(&Abort { number }, false).await;
         }
         result
     }
 
     async fn confirm(
         &self,
-        paused: Vec<Proto<PausedGroup>>,
+        paused: Result<Paused, Failure>,
         roots: BTreeSet<InodeId>,
     ) -> Result<Cut, Failure> {
+        let delayed = |why: &str| Failure::Delayed(why.into());
         let is_backup = self.purpose.is_backup();
         let confirmed = self.round(&Confirm { purpose: self.purpose, roots }, !is_backup).await?;
         let mut cut = Cut { groups: Vec::new(), roots: BTreeSet::new() };
         let mut shares = Vec::new();
-        for (Proto(before), after) in paused.into_iter().zip(confirmed) {
+        for (Proto(before), after) in paused?.into_iter().zip(confirmed) {
             let Confirmation { share: Proto(share), roots } = after?;
             // For a snapshot, each leader compares its own hashes.
-            if is_backup
-                && plant!("cut-does-not-compare-hashes", before.share.as_ref() != Some(&share), false)
-            {
-                return Err(Failure::Delayed(
-                    "the groups did not all pause at once; see `mooseng status`".into(),
-                ));
+            let has_changed = before.share.as_ref() != Some(&share);
+            if is_backup && plant!("cut-does-not-compare-hashes", has_changed, false) {
+                return Err(delayed("the groups did not all pause at once; see `mooseng status`"));
             }
             shares.push(share);
             cut.groups.push(before);
@@ -139,9 +120,9 @@ impl Barrier<'_> {
         let has_all_slots = slots == u64::from(SLOTS) + u64::from(root.moved_volumes);
         let has_all_groups = self.groups.iter().skip(1).map(|group| group.0).eq(root.other_groups);
         if is_backup && !(has_all_slots && has_all_groups) {
-            return Err(Failure::Delayed("slots are moving or groups are being added; try again".into()));
+            return Err(delayed("slots are moving or groups are being added; try again"));
         }
-        if has_all_slots { Ok(cut) } else { Err(Failure::Delayed("slots are moving between groups".into())) }
+        if has_all_slots { Ok(cut) } else { Err(delayed("slots are moving between groups")) }
     }
 
     async fn all<S: Step>(&self, step: &S) -> Result<Vec<S::Answer>, Failure> {
@@ -267,11 +248,12 @@ impl Step for Confirm {
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         let Self { purpose, mut roots } = self;
         let confirmed = leader.confirm().await;
-        purpose.end_pause(&leader).await?;
-        let state = confirmed?;
         let Purpose::Snapshot(number) = purpose else {
-            return Ok(Confirmation { share: Proto(share(&state)), roots });
+            plant!("pause-outlasts-its-barrier", leader.handle.end_barrier(), ());
+            return Ok(Confirmation { share: Proto(share(&confirmed?)), roots });
         };
+        leader.handle.barrier(BarrierStep::End(number)).await?;
+        let state = confirmed?;
         // The hash covers the slots, so the copy has those of the barrier.
         roots.retain(|root| state.owns(*root) && state.attr_at(number, *root).is_ok());
         let slots = state.owned_slots().filter(|slot| slot.volume().is_none()).count() as u32;
@@ -283,11 +265,11 @@ impl Step for Confirm {
     }
 }
 
-question!(144 => Abort { purpose: Purpose } -> ());
+question!(144 => Abort { number: SnapshotNumber } -> ());
 
-/// Ends the pause after a failure.
+/// Ends a snapshot's drain or pause after a failure.
 impl Step for Abort {
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
-        self.purpose.end_pause(&leader).await
+        Ok(leader.handle.barrier(BarrierStep::End(self.number)).await?)
     }
 }

@@ -161,6 +161,7 @@ impl Health {
             snapshots: catalog.count() as u64,
             snapshot_bytes: needed.map(|(_, _, total)| total.bytes).fold(0, u64::saturating_add),
             schedules: catalog.schedules().count() as u64,
+            // Only the root group has schedules: see `leader_health`.
             schedules_missed: 0,
             sweep_lag_ms: self.sweep_lag(state.group()).as_millis() as u64,
         }

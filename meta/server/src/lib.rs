@@ -150,10 +150,10 @@ macro_rules! with_leaders {
 }
 
 with_leaders! {
-    MetaServer, backup::service::BackupService, drain::DrainService, exports::Reach,
-    health::Health, hosts::HostsService, keys::DataKeys, layout::LayoutService, namespace::Locations, quota::Quotas,
-    scrub::Scrubber, sessions::Sessions, slots::SlotMovesService, snapshots::HistoryService, upgrade::UpgradeService,
-    views::ViewReader, volumes::VolumeSafety
+    MetaServer, backup::service::BackupService, drain::DrainService, exports::Reach, health::Health,
+    hosts::HostsService, keys::DataKeys, layout::LayoutService, namespace::Locations, quota::Quotas,
+    scrub::Scrubber, sessions::Sessions, slots::SlotMovesService, snapshots::HistoryService,
+    upgrade::UpgradeService, views::ViewReader, volumes::VolumeSafety
 }
 
 impl MetaServer {
@@ -276,8 +276,8 @@ fn services(server: &Arc<MetaServer>) -> impl rpc::Handler + use<> {
     let rare = (rare, HostsHandler::new(server.hosts.clone()));
     let rare = (rare, ExportsHandler::new(exports::ExportsService { server: server.clone() }));
     let rare = (rare, BackupHandler::new(server.backups.clone()));
-    let upgrade = server.upgrade.clone();
-    let rare = (rare, (ProcessHandler::new(upgrade.clone()), UpgradeHandler::new(upgrade)));
+    let rare =
+        (rare, (ProcessHandler::new(server.upgrade.clone()), UpgradeHandler::new(server.upgrade.clone())));
     let rare = (rare, RecoveryHandler::new(replaced::RecoveryService { server: server.clone() }));
     let rare = (rare, GroupsHandler::new(groups::GroupsService { server: server.clone() }));
     let rare = (rare, LayoutHandler::new(server.layout.clone()));

@@ -108,10 +108,8 @@ pub(crate) fn share(state: &State) -> GroupShare {
 
 impl BackupService {
     /// Runs the barrier in a task of its own, which goes on if the caller dies. One barrier runs at a time.
-    async fn start_barrier(
-        &self,
-        BarrierRequest { backup, image }: BarrierRequest,
-    ) -> Result<BarrierReply, Status> {
+    async fn start_barrier(&self, request: BarrierRequest) -> Result<BarrierReply, Status> {
+        let BarrierRequest { backup, image } = request;
         let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
         let busy = || Status::overloaded("another barrier is running");
         let turn = self.tables(GroupId::ROOT).barrier_turn.try_lock_owned().ok_or_else(busy)?;
@@ -124,12 +122,9 @@ impl BackupService {
         let service = self.clone();
         let (sender, result) = oneshot::channel();
         self.env.spawn("barrier", async move {
-            let barrier = Barrier {
-                leaders: &service.leaders,
-                groups: &groups,
-                purpose: Purpose::Backup { backup, image },
-            };
-            let cut = barrier.run(BTreeSet::new()).await;
+            let purpose = Purpose::Backup { backup, image };
+            let cut =
+                Barrier { leaders: &service.leaders, groups: &groups, purpose }.run(BTreeSet::new()).await;
             drop(turn);
             let _ = sender.send(cut);
         });

@@ -73,6 +73,16 @@ impl Leaders {
         let leader = view.leader.clone().filter(|(leader, _)| view.silence(*leader, now).is_none());
         Status::not_leader(leader.and_then(|(_, address)| address))
     }
+
+    pub(crate) async fn led_state(&self, group: GroupId) -> Result<State, Status> {
+        Ok(self.leading_group(group, self.replica(group)?).await?.2)
+    }
+
+    /// The leader's state, with every change that was acknowledged before this call.
+    pub(crate) async fn confirmed_state(&self) -> Result<(GroupView, State), Status> {
+        self.group()?.read(SessionId(0), ReadRequest::KeepAlive).await?;
+        self.leading().await.map(|(_, view, state)| (view, state))
+    }
 }
 
 impl MetaServer {

@@ -1,6 +1,6 @@
 //! [`Leaders`] finds the leader of a group, on this server or on another, and asks it questions.
 //!
-//! A question goes to all servers of a group at once. Only a leader with a quorum answers it.
+//! A question goes to all servers of a group at once. Only a leader answers it.
 
 use super::questions::{Question, Share, answer, put_question, read_answer};
 use crate::MetaServerConfig;
@@ -78,7 +78,7 @@ impl Leaders {
         self.known_groups.slots().table.owner(slot)
     }
 
-    fn put<Q: Question>(&self, question: &Q, group: GroupId) -> LeaderQuestion {
+    pub(crate) fn put<Q: Question>(&self, question: &Q, group: GroupId) -> LeaderQuestion {
         put_question(question, group, self.known_groups.generation())
     }
 
@@ -126,22 +126,13 @@ impl Leaders {
         &self,
         question: Q,
     ) -> Vec<(GroupId, Result<Q::Answer, Status>)> {
-        let replies = self.send_to_each(self.put(&question, GroupId::ROOT), Q::TIMEOUT).await;
-        replies
-            .into_iter()
-            .map(|(group, reply)| (group, reply.and_then(|answer| read_answer(&answer))))
-            .collect()
-    }
-
-    async fn send_to_each(
-        &self,
-        asked: LeaderQuestion,
-        timeout: Duration,
-    ) -> Vec<(GroupId, Result<LeaderAnswer, Status>)> {
         let mut calls = Vec::new();
         for group in self.known_groups.all().into_iter().skip(1) {
-            let asked = LeaderQuestion { group: group.0, ..asked.clone() };
-            calls.push(async move { (group, self.send_question(&asked, timeout).await) });
+            let asked = self.put(&question, group);
+            calls.push(async move {
+                let reply = self.send_question(&asked, Q::TIMEOUT).await;
+                (group, reply.and_then(|answer| read_answer(&answer)))
+            });
         }
         let mut replies: Vec<_> = stream::iter(calls).buffer_unordered(ASKED_MAX).collect().await;
         replies.retain(|(group, _)| !self.known_groups.is_removed(*group));
@@ -191,5 +182,13 @@ impl Leaders {
 
     pub(crate) fn with_registry<T>(&self, access: impl FnOnce(&mut Registry) -> T) -> T {
         self.tables(GroupId::ROOT).with_registry(access)
+    }
+
+    /// What surely fits into a log entry.
+    pub(crate) fn payload_bytes_max(&self) -> usize {
+        let journal = &self.config.journal;
+        // The header of a segment takes up to half of it.
+        let append_bytes = journal.batch_bytes_max.min(journal.segment_bytes as usize / 2);
+        self.config.driver.group.entry_bytes_max().min(append_bytes) / 2
     }
 }

@@ -59,10 +59,8 @@ async fn follow_sessions(server: Arc<MetaServer>) {
     for round in 0.. {
         sleep(&server.env, FOLLOW_PAUSE).await;
         for led in server.copy_due_groups(round).await {
-            server
-                .sessions
-                .end_sessions(&led, cursors.entry(led.state.group()).or_insert(SessionId(0)))
-                .await;
+            let from = cursors.entry(led.state.group()).or_insert(SessionId(0));
+            server.sessions.end_sessions(&led, from).await;
         }
     }
 }
@@ -159,9 +157,7 @@ impl Leaders {
         }
         None
     }
-}
 
-impl MetaServer {
     async fn copy_due_groups(&self, round: u64) -> Vec<LedGroup> {
         let mut led = Vec::new();
         for group in self.due_groups(round) {

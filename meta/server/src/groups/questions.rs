@@ -2,7 +2,7 @@
 //!
 //! A question with an unknown field is refused. The reader of an answer skips such a field.
 
-use crate::groups::Leaders;
+use super::Leaders;
 use crate::snapshots::Failure;
 use crate::{admin, barrier, chunk_servers, exports, health, keys, locks, maintenance, namespace, quota};
 use crate::{layout, sessions, slots, snapshots, support, upgrade, views, volumes};

@@ -2,11 +2,9 @@
 
 use super::founding::AUTHORITY_LIFETIME;
 use super::{HostsService, invalid};
-use crate::groups::Leaders;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use mooseng_core::id::SessionId;
 use mooseng_core::identity::{
     Certificate, CertificateAuthority, Claims, MasterKey, Principal, SigningRequest, Validity,
 };
@@ -14,7 +12,6 @@ use mooseng_core::random::Rng;
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
 use mooseng_meta_raft::handle::GroupView;
-use mooseng_meta_service::request::ReadRequest;
 use mooseng_meta_state::State;
 use mooseng_meta_state::hosts::AuthorityRecord;
 use mooseng_net::hosts::random_bytes;
@@ -154,14 +151,6 @@ impl Signer<'_> {
 
 pub(super) fn no_authority() -> Status {
     Status::new(Code::Unimplemented, "this cluster has no CA in its state")
-}
-
-impl Leaders {
-    /// The leader's state, with every change that was acknowledged before this call.
-    pub(crate) async fn confirmed_state(&self) -> Result<(GroupView, State), Status> {
-        self.group()?.read(SessionId(0), ReadRequest::KeepAlive).await?;
-        self.leading().await.map(|(_, view, state)| (view, state))
-    }
 }
 
 impl HostsService {

@@ -40,7 +40,6 @@ fn shorten(extents: &mut Vec<FileExtent>, slices: &mut Vec<SliceInfo>) -> Option
     Some(end)
 }
 
-#[derive(Clone)]
 pub(crate) struct Locations {
     pub(crate) leaders: Arc<Leaders>,
     pub(crate) keys: DataKeys,

@@ -2,13 +2,10 @@
 //! `meta/state/src/quota/border.rs`.
 
 use super::Quotas;
-use crate::groups::{
-    CALL_TIMEOUT, Leader, Leaders, Leadership, Question, answer, put_question, question, read_answer,
-};
+use crate::groups::{CALL_TIMEOUT, Leader, Leadership, Question, answer, question, read_answer};
 use futures::future::{join, join_all};
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::id::{GroupId, InodeId};
-use mooseng_meta_state::State;
 use mooseng_meta_state::quota::{BorderCommand, Claim, Delivery, Receipts};
 use mooseng_net::proto::groups::GroupsClient;
 use mooseng_net::rpc::Status;
@@ -146,7 +143,7 @@ impl Quotas {
 
     /// Calls only the server that is known to lead, or else this one.
     pub(super) async fn call_leader<Q: Question>(&self, receiver: GroupId, question: Q) -> Option<Q::Answer> {
-        let asked = &put_question(&question, receiver, self.known_groups.generation());
+        let asked = &self.put(&question, receiver);
         let leader = match receiver {
             GroupId::ROOT => self.copy_root().await?.0.leader.and_then(|(_, address)| address),
             _ => self.leader_hint(receiver),
@@ -157,12 +154,6 @@ impl Quotas {
             None => timeout(&self.env, CALL_TIMEOUT, answer(&self.leaders, asked)).await.ok()?.ok()?,
         };
         read_answer(&reply).ok()
-    }
-}
-
-impl Leaders {
-    pub(crate) async fn led_state(&self, group: GroupId) -> Result<State, Status> {
-        Ok(self.leading_group(group, self.replica(group)?).await?.2)
     }
 }
 
@@ -205,11 +196,8 @@ impl Question for Vacate {
     const LEADERSHIP: Leadership = Leadership::Assumed;
 
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
-        leader.leaders.tables(leader.group).claims().vacate(
-            &leader.leaders.env,
-            &leader.state,
-            self.directory,
-        );
+        let Leader { leaders, group, state, .. } = leader;
+        leaders.tables(group).claims().vacate(&leaders.env, &state, self.directory);
         Ok(())
     }
 }

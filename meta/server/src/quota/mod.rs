@@ -10,6 +10,7 @@ pub(crate) use owners::{ExchangeCaps, ListOwners};
 use crate::groups::Leaders;
 use std::sync::Arc;
 
+/// Exchanges totals, allowances and caps with the other leaders.
 #[derive(Clone)]
 pub(crate) struct Quotas {
     pub(crate) leaders: Arc<Leaders>,

@@ -1,7 +1,6 @@
 //! The leader of a move's source drives the protocol of [`mooseng_meta_state::slots`].
 
 use super::SlotMovesService;
-use crate::groups::Leaders;
 use futures::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::event::Event;
@@ -135,13 +134,8 @@ impl SlotMovesService {
 
     async fn departure_of(&self, source: GroupId) -> Result<(FileServiceHandle, Departure), Status> {
         let (handle, _, state) = self.leading_group(source, self.replica(source)?).await?;
-        Ok((
-            handle,
-            state
-                .departure()
-                .cloned()
-                .ok_or_else(|| Status::unavailable("another leader has ended the move"))?,
-        ))
+        let ended = || Status::unavailable("another leader has ended the move");
+        Ok((handle, state.departure().cloned().ok_or_else(ended)?))
     }
 
     /// Repeats a call until the target's leader has logged it. Also returns how long the last attempt took.
@@ -195,16 +189,6 @@ impl SlotMovesService {
                 Err(_) => {}
             }
         }
-    }
-}
-
-impl Leaders {
-    /// What surely fits into a log entry.
-    pub(crate) fn payload_bytes_max(&self) -> usize {
-        let journal = &self.config.journal;
-        // The header of a segment takes up to half of it.
-        let append_bytes = journal.batch_bytes_max.min(journal.segment_bytes as usize / 2);
-        self.config.driver.group.entry_bytes_max().min(append_bytes) / 2
     }
 }
 

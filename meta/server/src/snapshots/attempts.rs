@@ -276,11 +276,8 @@ impl<'a> Attempt<'a> {
             if regional.is_empty() {
                 return Ok(BTreeSet::new());
             }
-            let barrier = Barrier {
-                leaders: &self.history.leaders,
-                groups: &self.groups,
-                purpose: Purpose::Snapshot(number),
-            };
+            let purpose = Purpose::Snapshot(number);
+            let barrier = Barrier { leaders: &self.history.leaders, groups: &self.groups, purpose };
             barrier.run(regional.clone()).await.map(|cut| cut.roots)
         };
         let (found, mut results) = join(barrier, join_all(raises)).await;

@@ -52,13 +52,11 @@ pub(crate) async fn take_step<S: Step>(
     group: GroupId,
     step: &S,
 ) -> Result<S::Answer, Failure> {
-    match timeout(&leaders.env, <S as Step>::TIMEOUT, leaders.ask_here_first(group, step, CALL_TIMEOUT)).await
-    {
+    let silent = || format!("group {} has no leader that answers; see `mooseng status`", group.0);
+    let asked = leaders.ask_here_first(group, step, CALL_TIMEOUT);
+    match timeout(&leaders.env, <S as Step>::TIMEOUT, asked).await {
         Ok(Ok(result)) => result.map_err(|failure| failure.in_group(group)),
-        _ => Err(Failure::Delayed(format!(
-            "group {} has no leader that answers; see `mooseng status`",
-            group.0
-        ))),
+        _ => Err(Failure::Delayed(silent())),
     }
 }
 

@@ -61,7 +61,6 @@ impl<'a> Source<'a> {
     }
 }
 
-#[derive(Clone)]
 pub(crate) struct ViewReader {
     pub(crate) leaders: Arc<Leaders>,
     pub(crate) reach: Reach,
