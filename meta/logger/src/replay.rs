@@ -66,7 +66,7 @@ impl GroupReplay {
 
     /// Decodes and applies the next entry. Raft's own entries yield `None`.
     pub fn apply(&mut self, entry: &CommittedEntry) -> Result<Option<(Command, Applied)>, ReplayError> {
-        let command = decode(self.state.group(), entry)?;
+        let command = decode(self.state.layout.group(), entry)?;
         let applied = self.apply_decoded(entry, command.as_ref())?;
         Ok(command.zip(applied))
     }
@@ -78,7 +78,7 @@ impl GroupReplay {
         command: Option<&Command>,
     ) -> Result<Option<Applied>, ReplayError> {
         assert!(entry.index > self.position, "entry {} is applied already", entry.index);
-        let group = self.state.group();
+        let group = self.state.layout.group();
         if entry.index != self.position + 1 {
             return Err(ReplayError::Missing { group, first: self.position + 1, last: entry.index - 1 });
         }

@@ -26,7 +26,7 @@ impl Batch {
         let taken = ids.by_ref().take(plant!("batch-takes-all-slices", slices_max, usize::MAX));
         let slices = taken
             .filter(|slice| !state.is_remote(*slice))
-            .filter_map(|slice| state.slice(slice))
+            .filter_map(|slice| state.data.slice(slice))
             .filter(|info| !info.is_inline())
             .collect();
         Self { slices, next: ids.next() }
@@ -41,9 +41,9 @@ pub(crate) fn suspects<'a>(
     is_suspect: impl Fn(ServerId) -> bool,
 ) -> SliceIds<'a> {
     let mut lists = registry.faulty_slices(from);
-    lists.push(Box::new(state.slices_with_unassigned_parts(from)));
-    for server in state.servers_with_parts().filter(|server| is_suspect(*server)) {
-        lists.push(Box::new(state.slices_on(server, from)));
+    lists.push(Box::new(state.data.slices_with_unassigned_parts(from)));
+    for server in state.data.servers_with_parts().filter(|server| is_suspect(*server)) {
+        lists.push(Box::new(state.data.slices_on(server, from)));
     }
     union(lists)
 }

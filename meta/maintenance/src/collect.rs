@@ -46,7 +46,7 @@ impl GarbageCollector {
     /// last one and wraps around, so slices that cannot be deleted yet do not block the others.
     pub fn round(&mut self, state: &State, now: Instant, grace: Duration, slices_max: usize) -> Round {
         if self.snapshots.back().is_none_or(|(time, _)| now >= *time + grace / SNAPSHOTS) {
-            self.snapshots.push_back((now, state.garbage.clone()));
+            self.snapshots.push_back((now, state.data.garbage_table().clone()));
         }
         // Use the newest snapshot that is old enough: it has the most garbage.
         while self.snapshots.get(1).is_some_and(|(time, _)| now >= *time + grace) {
@@ -65,7 +65,7 @@ impl GarbageCollector {
             if round.slices.len() == slices_max {
                 break;
             }
-            if state.garbage.get(slice).is_none() {
+            if state.data.garbage_table().get(slice).is_none() {
                 skipped += 1;
                 if skipped < SKIPPED_MAX {
                     continue;
@@ -89,7 +89,7 @@ impl GarbageCollector {
 /// ([`GarbageCollector`]). A part of a live slice never qualifies, even on an unassigned server: it may just
 /// have been rebuilt there, so [`crate::inventory`] checks more before deleting it.
 pub fn is_deletable(state: &State, slice: SliceId) -> bool {
-    if !state.owns_slot(slice.slot()) {
+    if !state.layout.owns_slot(slice.slot()) {
         return false;
     }
     match state.slice_state(slice) {
@@ -123,7 +123,7 @@ mod tests {
             }
             let round = collector.round(&cluster.state, at_second(second), GRACE, 100);
             for slice in round.slices {
-                assert!(cluster.state.garbage.remove(&slice).is_some(), "{slice} is deleted once");
+                assert!(cluster.state.data.forget_garbage(&slice), "{slice} is deleted once");
                 let number = slices.iter().position(|known| *known == slice).unwrap();
                 deleted[number] = second;
             }
@@ -165,7 +165,7 @@ mod tests {
         };
         let rounds = [1, 2, 3].map(|seconds| round(&cluster, seconds));
         assert_eq!(rounds, [[1, 2], [3, 4], [5, 1]]);
-        slices[1..].iter().for_each(|slice| _ = cluster.state.garbage.remove(slice));
+        slices[1..].iter().for_each(|slice| _ = cluster.state.data.forget_garbage(slice));
         assert_eq!(round(&cluster, 4), [1], "a slice appears once per round");
     }
 
@@ -173,14 +173,14 @@ mod tests {
     fn a_server_that_cannot_delete_holds_up_only_its_own_slices() {
         let (mut cluster, slices) = garbage([[1, 2], [2, 3], [4, 5], [3, 1]]);
         let (mut collector, mut rounds) = (GarbageCollector::default(), 0);
-        while cluster.state.garbage.len() > 2 {
+        while cluster.state.data.garbage_table().len() > 2 {
             rounds += 1;
             assert!(rounds < 5, "the slices at server 2 come first and hold up the others");
             let round = collector.round(&cluster.state, at_second(rounds), Duration::ZERO, 2);
             let deleted = round.deleted(&[ServerId(2)]);
-            deleted.iter().for_each(|slice| _ = cluster.state.garbage.remove(slice));
+            deleted.iter().for_each(|slice| _ = cluster.state.data.forget_garbage(slice));
         }
-        let left: Vec<SliceId> = cluster.state.garbage().map(|(slice, _)| slice).collect();
+        let left: Vec<SliceId> = cluster.state.data.garbage().map(|(slice, _)| slice).collect();
         assert_eq!(left, slices[..2]);
     }
 }

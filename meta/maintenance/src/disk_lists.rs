@@ -41,19 +41,19 @@ impl ListedDisks {
     pub fn refresh(&mut self, root: &State, registry: &Registry, now: Instant) {
         let sources = Sources {
             term: registry.term(),
-            disks: root.disks_hash(),
-            classes: root.classes_hash(),
-            has_default_key: root.has_default_key(),
+            disks: root.disks.records_hash(),
+            classes: root.classes.records_hash(),
+            has_default_key: root.keys.has_default_key(),
         };
         if self.sources.replace(sources) == Some(sources) && now < self.expires {
             return;
         }
-        self.expires = now + AGE_MAX.min(AGE_PER_DISK * root.chunk_servers.len() as u32);
+        self.expires = now + AGE_MAX.min(AGE_PER_DISK * root.disks.chunk_servers().len() as u32);
         self.listened = now.since(registry.started());
         self.pools = pool_spaces(&statuses(root, registry, now));
         let table = table(root, registry, &self.lists.table.value, now);
         self.lists.table.set(table);
-        let servers = || root.chunk_servers().map(|(server, _)| server);
+        let servers = || root.disks.all().map(|(server, _)| server);
         let exceptions = servers().map(|server| (server, exception(root, registry, server, now)));
         self.lists.exceptions.set(exceptions.filter(|(_, one)| *one != DiskException::default()).collect());
         self.lists.incarnations.set(Incarnations {
@@ -61,7 +61,8 @@ impl ListedDisks {
                 .filter_map(|server| Some((server, registry.heartbeat(server)?.incarnation)))
                 .collect(),
             retired: root
-                .server_modes()
+                .disks
+                .modes()
                 .filter(|(_, mode)| mode.is_retired)
                 .map(|(server, _)| server)
                 .collect(),
@@ -70,7 +71,7 @@ impl ListedDisks {
 }
 
 fn table(root: &State, registry: &Registry, before: &DiskTable, now: Instant) -> DiskTable {
-    let disks = root.chunk_servers().map(|(server, record)| {
+    let disks = root.disks.all().map(|(server, record)| {
         let space = registry.space(server);
         let listed = before.disks.get(&server).map_or(0, |disk| disk.total);
         let disk = ListedDisk {
@@ -87,8 +88,8 @@ fn table(root: &State, registry: &Registry, before: &DiskTable, now: Instant) ->
     DiskTable {
         disks: disks.collect(),
         buckets: registry.buckets.listed(now),
-        classes: root.classes(),
-        has_default_key: root.has_default_key(),
+        classes: root.classes.all(),
+        has_default_key: root.keys.has_default_key(),
     }
 }
 
@@ -98,7 +99,7 @@ fn exception(root: &State, registry: &Registry, server: ServerId, now: Instant) 
         .into_iter()
         .find(|bytes| free >= *bytes);
     let liveness = registry.liveness(server, now);
-    let mode = root.server_mode(server);
+    let mode = root.disks.mode(server);
     DiskException {
         is_silent: liveness != ServerLiveness::Alive,
         is_lost: liveness == ServerLiveness::Lost,
@@ -111,9 +112,9 @@ fn exception(root: &State, registry: &Registry, server: ServerId, now: Instant) 
 
 /// All disks with their exact space, as operators see them.
 pub fn statuses(root: &State, registry: &Registry, now: Instant) -> Vec<ChunkServerStatus> {
-    let each = root.chunk_servers().map(|(server, record)| {
+    let each = root.disks.all().map(|(server, record)| {
         let ServerSpace { total, free, disk } = registry.space(server);
-        let mode = root.server_mode(server);
+        let mode = root.disks.mode(server);
         ChunkServerStatus {
             server: server.0,
             address: record.address.to_string(),

@@ -248,11 +248,11 @@ mod tests {
                 let mut file = Inode::file(0, 7, 7, WallTime(0));
                 file.set_size(size);
                 let id = InodeId::new(1, IdKind::File, state.owned_slots().next().unwrap(), 9).unwrap();
-                state.inodes.insert(id, file);
+                state.namespace.insert_inode(id, file);
             }
             assert!((0..30).any(|_| !self.round(silent)), "the planner comes to rest");
             let [user, group] = OWNERS.map(|owner| {
-                self.groups.each_ref().map(|(state, _)| Some(state.owner_cap(owner)?.elsewhere.bytes))
+                self.groups.each_ref().map(|(state, _)| Some(state.owner_quotas.cap(owner)?.elsewhere.bytes))
             });
             assert_eq!(user, group);
             user
@@ -261,12 +261,12 @@ mod tests {
         fn round(&mut self, silent: &[u64]) -> bool {
             let mut reports = BTreeMap::new();
             for (state, reporter) in &mut self.groups {
-                let (known, updates) = self.planner.take_request(state.group());
-                let report = (!silent.contains(&state.group().0)).then(|| {
+                let (known, updates) = self.planner.take_request(state.layout.group());
+                let report = (!silent.contains(&state.layout.group().0)).then(|| {
                     apply_next(state, OwnerCommand::UpdateCaps(updates).into());
                     reporter.report(state, 1, known, 1)
                 });
-                reports.insert(state.group(), report);
+                reports.insert(state.layout.group(), report);
             }
             self.planner.end_round(reports, WallTime(5), 1)
         }
@@ -281,7 +281,7 @@ mod tests {
         assert_eq!(cluster.run([200, 200, 210], &[]), [410, 410, 400].map(Some));
         for (size, end) in [(601, Some(WallTime(5))), (600, None)] {
             cluster.run([200, 200, size], &[]);
-            assert_eq!(cluster.groups[1].0.owner_cap(OWNERS[0]).unwrap().quota.bytes_grace_end, end);
+            assert_eq!(cluster.groups[1].0.owner_quotas.cap(OWNERS[0]).unwrap().quota.bytes_grace_end, end);
         }
     }
 

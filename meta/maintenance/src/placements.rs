@@ -20,19 +20,19 @@ impl Placements {
     }
 
     pub(crate) fn sweep_again(&mut self, state: &State) {
-        self.unchecked.extend(state.slots_with_parts());
+        self.unchecked.extend(state.data.slots_with_parts());
     }
 
     /// The slices that were placed since the last call. The sweep brings those that the state no longer lists.
     pub(crate) fn read_changes(&mut self, state: &State) -> Vec<SliceInfo> {
-        let changes = state.recent_slices.read(&mut self.seen);
+        let changes = state.data.recent_slices().read(&mut self.seen);
         if changes.is_none() {
             self.sweep_again(state);
         }
         let mut placed = Vec::new();
         for change in changes.into_iter().flatten() {
             match change {
-                SliceChange::Placed(slice) => placed.extend(state.slice(slice)),
+                SliceChange::Placed(slice) => placed.extend(state.data.slice(slice)),
                 SliceChange::Arrived(slot) => _ = self.unchecked.insert(slot),
             }
         }
@@ -47,7 +47,8 @@ impl Placements {
         while slices.len() < slices_max
             && let Some(from) = self.sweep.pop()
         {
-            let mut rest = state.live.iter_from(&from).take_while(|(slice, _)| slice.slot() == from.slot());
+            let mut rest =
+                state.data.live().iter_from(&from).take_while(|(slice, _)| slice.slot() == from.slot());
             slices
                 .extend(rest.by_ref().take(slices_max - slices.len()).map(|(slice, live)| live.info(*slice)));
             self.sweep.extend(rest.next().map(|(slice, _)| *slice));

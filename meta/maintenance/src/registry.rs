@@ -232,12 +232,12 @@ impl Registry {
     /// Grows whenever the chunk servers must repeat their reports of damage. The new owner of a slot and the root
     /// group learn of a move at different times, so both count.
     pub fn damage_round(&self, root: &State) -> u64 {
-        self.fresh_starts + root.slot_table().moves()
+        self.fresh_starts + root.layout.slot_table().moves()
     }
 
     /// The receipt for the reports of damage that this leader has adopted, unless it has gained slots since.
     pub fn receipt(&self, state: &State) -> Option<DamageReceipt> {
-        self.adopted.as_ref().filter(|report| report.gains == state.slot_gains())?.receipt
+        self.adopted.as_ref().filter(|report| report.gains == state.layout.slot_gains())?.receipt
     }
 
     /// Could another incarnation still be using this server id?
@@ -315,7 +315,8 @@ impl Registry {
 
     /// Forgets some of the missing parts that are no longer assigned to their server.
     pub fn prune_missing(&mut self, state: &State, slices_max: usize) {
-        let is_stale = |server, slice| state.live.get(&slice).is_none_or(|live| !live.servers.holds(server));
+        let is_stale =
+            |server, slice| state.data.live().get(&slice).is_none_or(|live| !live.servers.holds(server));
         self.missing.prune(&mut self.missing_pruned, slices_max, is_stale);
     }
 
@@ -393,8 +394,8 @@ impl Registry {
 
     /// Starts the clock of each maintenance record that is new to this leader.
     pub fn observe_maintenance(&mut self, state: &State, now: Instant) {
-        self.maintenance_seen.retain(|server, _| state.chunk_server(*server).is_some());
-        for (server, mode) in state.server_modes() {
+        self.maintenance_seen.retain(|server, _| state.disks.get(*server).is_some());
+        for (server, mode) in state.disks.modes() {
             let Some(Maintenance { since, .. }) = mode.maintenance else { continue };
             let seen = self.maintenance_seen.entry(server).or_insert((since, now));
             if seen.0 < since {
@@ -413,7 +414,7 @@ impl Registry {
     /// The maintenance periods whose rest the log must record: those that are over, and each other one after every
     /// `lost_after`. So a change of leader prolongs a period by little more than that.
     pub fn countdowns(&self, state: &State, now: Instant) -> Vec<(ServerId, Maintenance)> {
-        let due = state.server_modes().filter_map(|(server, mode)| {
+        let due = state.disks.modes().filter_map(|(server, mode)| {
             let record = mode.maintenance?;
             let left_ms = self.maintenance_left(server, record, now).as_millis() as u64;
             let is_due =
@@ -425,9 +426,9 @@ impl Registry {
 
     /// Keeps [`Self::classes`] current in the root group.
     pub fn observe_classes(&mut self, state: &State) {
-        let hash = state.classes_hash();
-        if state.group() == GroupId::ROOT && self.classes_hash.replace(hash) != Some(hash) {
-            self.classes = Arc::new(state.classes());
+        let hash = state.classes.records_hash();
+        if state.layout.group() == GroupId::ROOT && self.classes_hash.replace(hash) != Some(hash) {
+            self.classes = Arc::new(state.classes.all());
         }
     }
 
@@ -448,7 +449,7 @@ impl Registry {
     ) -> bool {
         let is_ample = |space: ServerSpace| space.free >= ample_bytes_min(space.total);
         let suitable = disks_of_pool(state, pool).filter(|(server, _)| {
-            self.takes_parts(*server, now) && (state.held_count() == 0 || is_ample(self.space(*server)))
+            self.takes_parts(*server, now) && (state.data.held_count() == 0 || is_ample(self.space(*server)))
         });
         suitable.take(parts.into()).count() == usize::from(parts)
     }
@@ -496,8 +497,8 @@ pub(crate) fn ample_bytes_min(total: u64) -> u64 {
 }
 
 fn disks_of_pool(state: &State, pool: Option<Label>) -> impl Iterator<Item = (ServerId, &ChunkServerRecord)> {
-    let in_pool = state.chunk_servers().filter(move |(_, disk)| disk.is_in(pool));
-    in_pool.filter(|(server, _)| !state.server_mode(*server).is_draining())
+    let in_pool = state.disks.all().filter(move |(_, disk)| disk.is_in(pool));
+    in_pool.filter(|(server, _)| !state.disks.mode(*server).is_draining())
 }
 
 #[cfg(test)]

@@ -115,7 +115,7 @@ impl Admin for AdminService {
             && let Some(label) = value.and_then(Label::from_raw)
         {
             let (_, _, state) = self.server.leading().await?;
-            if !state.chunk_servers().any(|(_, disk)| disk.is_in(Some(label))) {
+            if !state.disks.all().any(|(_, disk)| disk.is_in(Some(label))) {
                 let remedy = format!("run `mooseng node label HOST {label}` first");
                 return Err(Status::invalid(format!("{name}: no disk has the label `{label}`; {remedy}")));
             }
@@ -148,7 +148,7 @@ impl Admin for AdminService {
     }
 
     async fn list_classes(&self, _: Call, _: ListClassesRequest) -> Result<ListClassesReply, Status> {
-        Ok(ListClassesReply { classes: put_classes(&self.server.confirmed_state().await?.1.classes()) })
+        Ok(ListClassesReply { classes: put_classes(&self.server.confirmed_state().await?.1.classes.all()) })
     }
 
     async fn set_bucket(&self, _: Call, request: SetBucketRequest) -> Result<SetBucketReply, Status> {
@@ -217,7 +217,7 @@ impl Admin for AdminService {
         let (_, state) = self.server.confirmed_state().await?;
         let entry = |setting: Setting| ClusterSetting {
             name: setting.name().to_owned(),
-            value: state.setting(setting),
+            value: state.settings.get(setting),
         };
         Ok(ListSettingsReply { settings: Setting::ALL.map(entry).into() })
     }
@@ -228,7 +228,7 @@ question!(1 => ListQuotas { after: Option<InodeId> } -> Share<Vec<InodeId>>);
 /// A page of the directories with quotas.
 impl Question for ListQuotas {
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
-        let directories = leader.state.quota_directories(self.after.unwrap_or_default());
+        let directories = leader.state.quotas.directories(self.after.unwrap_or_default());
         Ok(leader.share(directories.take(RECORDS_MAX).collect()))
     }
 }

@@ -255,7 +255,7 @@ impl Step for Confirm {
         leader.handle.barrier(BarrierStep::End(number)).await?;
         let state = confirmed?;
         // The hash covers the slots, so the copy has those of the barrier.
-        roots.retain(|root| state.owns(*root) && state.attr_at(number, *root).is_ok());
+        roots.retain(|root| state.layout.owns(*root) && state.attr_at(number, *root).is_ok());
         let slots = state.owned_slots().filter(|slot| slot.volume().is_none()).count() as u32;
         Ok(Confirmation { share: Proto(GroupShare { slots, ..GroupShare::default() }), roots })
     }

@@ -84,7 +84,7 @@ impl ClusterService {
                 .map_or(0, |weight| weight.memory),
             pinned: root
                 .as_ref()
-                .and_then(|(_, root)| root.placement(*group))
+                .and_then(|(_, root)| root.layout.placement(*group))
                 .is_some_and(|one| !one.pinned.is_empty()),
         });
         groups.collect()

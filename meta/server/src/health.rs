@@ -44,31 +44,31 @@ impl MetaServer {
     pub(super) async fn leader_health(&self, request: HealthRequest) -> Result<HealthReply, Status> {
         let (handle, group, state) = self.confirmed(GroupId::ROOT).await?;
         let members = members(&group, Some(self.now()));
-        let is_rotating = state.rotation_stage() != RotationStage::Idle;
+        let is_rotating = state.hosts.rotation_stage() != RotationStage::Idle;
         let rotation = is_rotating.then(|| self.hosts.rotation_report(&group, &state)).transpose()?;
         let mut own = self.health.report_data(state.clone()).await;
         (own.server, own.term) = (self.identity.server.0, group.answer.term);
         (own.changing_voters, own.rotation) = (group.is_changing_voters, rotation);
-        own.classes = mooseng_net::classes::put_classes(&state.classes());
-        let missed = self.history.missed_schedules(&state.catalog()) as u64;
+        own.classes = mooseng_net::classes::put_classes(&state.classes.all());
+        let missed = self.history.missed_schedules(&state.snapshots.catalog()) as u64;
         own.history.iter_mut().for_each(|history| history.schedules_missed = missed);
         own.metaloggers = self.metaloggers(&state);
         own.time = self.wall().0;
-        own.owner_quotas = state.owner_caps().count() as u64;
+        own.owner_quotas = state.owner_quotas.caps().count() as u64;
         own.owners_over_limit = state.owners_over_limit() as u64;
         let problems = handle.client_problems().await.unwrap_or_default();
         own.lost_and_found = problems.lost_and_found;
         own.stalled_sessions = problems.stalled_sessions;
         own.stalled_export_sessions = problems.stalled_export_sessions;
         own.lost_and_found_sessions = problems.lost_and_found_sessions;
-        own.workers_label = state.workers_label().map(|label| label.to_string()).unwrap_or_default();
+        own.workers_label = state.settings.workers_label().map(|label| label.to_string()).unwrap_or_default();
         if request.brief {
             own.chunk_servers.iter_mut().for_each(health::clear_parts);
         }
         let replies = self.ask_each(ReportHealth { request: Proto(request) }).await;
         let shares = || replies.iter().flat_map(|(_, reply)| reply);
         let has_all_slots = cover_all_slots(&state, shares());
-        if state.key_changes() > 0 {
+        if state.keys.key_changes() > 0 {
             own.keys = Some(key_report(&state, shares().map(|share| &share.value.keys.0), has_all_slots));
         }
         let others =
@@ -98,7 +98,7 @@ pub(crate) struct Health {
 impl Health {
     /// Reports the chunk servers and the data of one group, and counts one batch of its slices.
     pub(super) async fn report_data(&self, state: State) -> LeaderReport {
-        let (tables, now) = (self.tables(state.group()), self.now());
+        let (tables, now) = (self.tables(state.layout.group()), self.now());
         let registry = tables.with_registry(|registry| {
             registry.observe_maintenance(&state, now);
             registry.clone()
@@ -108,16 +108,21 @@ impl Health {
         let mut report = LeaderReport {
             chunk_servers: chunk_servers(&state, &registry, now),
             buckets: registry.buckets.health(&state, now),
-            garbage: state.garbage_count() as u64,
+            garbage: state.data.garbage_count() as u64,
             repaired: progress.repaired,
             misplaced: tables.misplaced().clone(),
-            bytes: state.usage().stored,
-            bytes_dead: state.usage().dead,
+            bytes: state.data.usage().stored,
+            bytes_dead: state.data.usage().dead,
             remote_slices: state.remote_slices_count() as u64,
             backup: Some(crate::backup::service::report(&state, &registry.trash, self.wall())),
-            points: state.points().map(|(index, point)| HeldBackup { index, time: point.time.0 }).collect(),
+            points: state
+                .backups
+                .points()
+                .map(|(index, point)| HeldBackup { index, time: point.time.0 })
+                .collect(),
             held_backups: state
-                .confirmed_backups()
+                .backups
+                .confirmed()
                 .map(|(index, time)| HeldBackup { index, time: time.0 })
                 .collect(),
             rebalance: rebalance_report(&state, &registry, &progress, now),
@@ -148,10 +153,10 @@ impl Health {
 
     fn history_report(&self, state: &State) -> HistoryReport {
         let now = self.wall();
-        let trash = state.trash_total();
-        let purge = state.early_purge();
-        let catalog = state.catalog();
-        let needed = state.undo_totals().filter(|(_, verdict, _)| matches!(verdict, Verdict::NeededBy(_)));
+        let trash = state.trash.total();
+        let purge = state.trash.early_purge();
+        let catalog = state.snapshots.catalog();
+        let needed = state.undo.totals().filter(|(_, verdict, _)| matches!(verdict, Verdict::NeededBy(_)));
         HistoryReport {
             trash_files: trash.files,
             trash_bytes: trash.bytes,
@@ -163,7 +168,7 @@ impl Health {
             schedules: catalog.schedules().count() as u64,
             // Only the root group has schedules: see `leader_health`.
             schedules_missed: 0,
-            sweep_lag_ms: self.sweep_lag(state.group()).as_millis() as u64,
+            sweep_lag_ms: self.sweep_lag(state.layout.group()).as_millis() as u64,
         }
     }
 
@@ -171,12 +176,12 @@ impl Health {
     pub(super) async fn find_files(&self, request: FindFilesRequest) -> Result<FindFilesReply, Status> {
         let (_, from) = parse_search(request.clone())?;
         let root = Leader::confirmed(&self.leaders, GroupId::ROOT).await?;
-        Ok(root.ask(root.state.owner_of(from.inode()), FindFiles { request: Proto(request) }).await?.0)
+        Ok(root.ask(root.state.layout.owner_of(from.inode()), FindFiles { request: Proto(request) }).await?.0)
     }
 
     fn format_usage(&self, state: &State) -> Vec<FormatUsage> {
-        let stages = self.tables(state.group()).stages();
-        let formats = state.format_totals().map(|(format, total)| FormatUsage {
+        let stages = self.tables(state.layout.group()).stages();
+        let formats = state.data.format_totals().map(|(format, total)| FormatUsage {
             format: format.to_raw(),
             slices: total.slices,
             plain_bytes: total.plain,
@@ -270,7 +275,7 @@ fn health_view(leader: &Leader<'_>) -> Result<HealthView, Denied> {
 }
 
 fn batch_bytes(state: &State) -> usize {
-    state.live.len().min(RECORDS_MAX) * RECORD_BYTES
+    state.data.live().len().min(RECORDS_MAX) * RECORD_BYTES
 }
 
 type Filter = Box<dyn Fn(&HealthView, &SliceInfo) -> bool + Send>;
@@ -297,7 +302,7 @@ fn rebalance_report(
     progress: &MaintenanceProgress,
     now: Instant,
 ) -> Option<RebalanceReport> {
-    let Rebalance { started, threshold_percent, phase } = state.rebalance()?;
+    let Rebalance { started, threshold_percent, phase } = state.disks.rebalance()?;
     let awaited = awaited_server(state, registry, now).filter(|_| phase == RebalancePhase::Running);
     let state = match phase {
         RebalancePhase::Running if awaited.is_some() => RebalanceState::WaitingForServer,
@@ -332,16 +337,16 @@ pub(super) fn members(group: &GroupView, now: Option<Instant>) -> Vec<MemberHeal
 }
 
 fn chunk_servers(state: &State, registry: &Registry, now: Instant) -> Vec<ChunkServerHealth> {
-    let servers = state.chunk_servers().map(|(server, record)| {
+    let servers = state.disks.all().map(|(server, record)| {
         let ServerSpace { total, free, disk } = registry.space(server);
-        let mode = state.server_mode(server);
+        let mode = state.disks.mode(server);
         let liveness = registry.known_liveness(server, now).map(|liveness| liveness.during(mode));
         let maintenance_left = mode.maintenance.map(|record| registry.maintenance_left(server, record, now));
         ChunkServerHealth {
             server: server.0,
             address: record.address.to_string(),
             rack: record.rack.to_string(),
-            path: state.data_path(&Principal::chunk(server)).to_owned(),
+            path: state.hosts.data_path(&Principal::chunk(server)).to_owned(),
             liveness: liveness.map_or(ChunkServerLiveness::Unspecified, wire_liveness) as i32,
             silent_ms: registry.silence(server, now).as_millis() as u64,
             total,
@@ -349,7 +354,7 @@ fn chunk_servers(state: &State, registry: &Registry, now: Instant) -> Vec<ChunkS
             disk,
             condition: registry.condition(server, now).cloned(),
             parts_expected: 0,
-            part_bytes: state.part_bytes(server),
+            part_bytes: state.data.part_bytes(server),
             process: record.process.0,
             kind: record.kind as u32,
             labels: record.labels.to_string(),

@@ -103,7 +103,7 @@ impl DataKeys {
     /// Also decides whether the worker seals. A planner that has not heard of a key must not have data decrypted.
     pub(crate) fn open_job(&self, state: &State, job: &mut CompactionJob) -> Result<(), Status> {
         let keyring = self.keyring();
-        if keyring.keys.changes() < state.key_changes() {
+        if keyring.keys.changes() < state.keys.key_changes() {
             return Err(denial(KeyError::Lagging).into());
         }
         job.target.is_sealed |= keyring.keys.current(job.target.format.class).is_some();
@@ -194,12 +194,12 @@ impl Keys for KeysService {
         let tool = server.env.authority();
         let command = KeyCommand::draw(&root, tool, &server.master_keys(), name.clone(), previous);
         server.keys.commit_keys(command.map_err(|error| server.keys.unusable_master_key(error))?).await?;
-        let added = server.confirmed_state().await?.1.key_after(&name, previous).ok_or_else(changed)?;
+        let added = server.confirmed_state().await?.1.keys.key_after(&name, previous).ok_or_else(changed)?;
         // A recovery may find only a copy of the root group from before this.
         server.keys.spread_key_changes().await?;
         server.keys.commit_keys(KeyCommand::Activate { version: added, rewrites: request.rewrite }).await?;
         server.keys.spread_key_changes().await?;
-        let version = server.confirmed_state().await?.1.current_key(Some(&name));
+        let version = server.confirmed_state().await?.1.keys.current_key(Some(&name));
         Ok(AddKeyVersionReply { version: version.ok_or_else(|| unknown_key(&name))?.to_raw() })
     }
 

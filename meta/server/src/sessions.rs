@@ -26,12 +26,12 @@ const SESSIONS_MAX: usize = 1_024;
 fn find(root: &State, sessions: &[u64]) -> FindSessionsReply {
     let mut reply = FindSessionsReply {
         index: root.applied(),
-        generation: root.generation(),
+        generation: root.backups.generation(),
         ..FindSessionsReply::default()
     };
     for &session in sessions {
-        if let Some(record) = root.sessions.get(&SessionId(session)) {
-            let (nonce, caches) = (record.nonce.to_vec().into(), root.caches(SessionId(session)));
+        if let Some(record) = root.sessions.records().get(&SessionId(session)) {
+            let (nonce, caches) = (record.nonce.to_vec().into(), root.sessions.caches(SessionId(session)));
             // A group registers one session at a time.
             let export = (sessions.len() == 1).then(|| root.export_copy(SessionId(session))).flatten();
             let export = export.as_ref().map(Field::to_bytes).unwrap_or_default();
@@ -86,7 +86,7 @@ impl Sessions {
     pub(crate) async fn lingers(&self, session: SessionId) -> Result<bool, Status> {
         let (_, _, root) = self.leading().await?;
         if find(&root, &[session.0]).ended.is_empty() {
-            return Ok(root.has_session(session));
+            return Ok(root.sessions.contains(session));
         }
         Ok(self.ask_all(EndSession { session, map_index: root.applied() }).await?.contains(&true))
     }
@@ -105,10 +105,10 @@ impl Sessions {
     /// Looks up sessions of a group in a replica of the root group that knows them all, and whose state the group
     /// accepts. Tries this server's replica first.
     async fn find_sessions(&self, state: &State, sessions: Vec<u64>) -> Option<FindSessionsReply> {
-        let index_min = state.map_index();
+        let index_min = state.layout.map_index();
         let (count, request) = (sessions.len(), &FindSessionsRequest { sessions });
         let is_useful = |reply: &FindSessionsReply| {
-            reply.generation == state.generation()
+            reply.generation == state.backups.generation()
                 && reply.index >= index_min
                 && reply.live.len() + reply.ended.len() == count
         };
@@ -149,7 +149,7 @@ impl Sessions {
         if !leads(&view) {
             return Err(self.redirect(&view));
         }
-        if !state.has_session(session) {
+        if !state.sessions.contains(session) {
             let found = self.find_sessions(&state, vec![session.0]).await.ok_or_else(|| {
                 Status::unavailable("no reachable replica of the root group knows the session")
             })?;
@@ -171,8 +171,14 @@ impl Sessions {
 
     /// Checks one page of a group's sessions, and ends those that the root group has ended.
     pub(super) async fn end_sessions(&self, led: &LedGroup, from: &mut SessionId) {
-        let page: Vec<u64> =
-            led.state.sessions.iter_from(from).take(SESSIONS_MAX).map(|(session, _)| session.0).collect();
+        let page: Vec<u64> = led
+            .state
+            .sessions
+            .records()
+            .iter_from(from)
+            .take(SESSIONS_MAX)
+            .map(|(session, _)| session.0)
+            .collect();
         *from = SessionId(page.get(SESSIONS_MAX - 1).map_or(0, |last| last + 1));
         if let Some(found) = self.find_sessions(&led.state, page).await
             && !found.ended.is_empty()
@@ -232,14 +238,14 @@ impl Question for EndSession {
         let Self { session, map_index } = self;
         let Leader { handle, mut state, .. } = leader;
         // A registration from an older state of the root group may be on its way.
-        if !state.has_session(session) && state.map_index() < map_index {
+        if !state.sessions.contains(session) && state.layout.map_index() < map_index {
             let command = GroupCommand::EndSessions { sessions: Vec::new(), map_index };
             handle.propose(CommandKind::Groups(command)).await?;
             state = handle.copy().await?.1;
         }
-        if state.has_session(session) {
+        if state.sessions.contains(session) {
             handle.end_sessions(vec![session], map_index);
         }
-        Ok(state.has_session(session))
+        Ok(state.sessions.contains(session))
     }
 }

@@ -78,7 +78,7 @@ impl FileStateMachine {
         if leads
             && let CommandKind::Mutate { op: op @ Op::SetXattr { .. }, .. } = &*kind
             && self.known_groups.memory().is_short_without_trash(self.group.now())
-            && self.group.state.sets_large_xattr(op)
+            && self.group.state.namespace.sets_large_xattr(op)
         {
             return Admission::Reply(Err(NO_MEMORY));
         }
@@ -140,11 +140,11 @@ impl FileStateMachine {
         let state = &self.group.state;
         match kind {
             // Only the root group ends a session. Another group follows soon, unless it has to wait for leases.
-            CommandKind::CloseSession { session } if state.group() != GroupId::ROOT => {
+            CommandKind::CloseSession { session } if state.layout.group() != GroupId::ROOT => {
                 *kind = CommandKind::SetCaching { sessions: vec![*session], caches: false };
             }
             CommandKind::Mutate { op: Op::SetAccessTimes { times }, .. } => {
-                times.retain(|time| state.owns(time.inode))
+                times.retain(|time| state.layout.owns(time.inode))
             }
             _ => {}
         }
@@ -167,7 +167,9 @@ impl FileStateMachine {
 
     fn claimant(&self, kind: &CommandKind) -> Claimant {
         match kind {
-            CommandKind::Mutate { session, .. } if self.group.state.sessions.get(session).is_some() => {
+            CommandKind::Mutate { session, .. }
+                if self.group.state.sessions.records().get(session).is_some() =>
+            {
                 Claimant::Session(*session)
             }
             CommandKind::OpenSession { .. } => Claimant::NewSessions,
@@ -200,7 +202,9 @@ impl FileStateMachine {
                 (op.grows() || state.grows_by_undo_record(op))
                     && match self.memory_level() {
                         MemoryLevel::Enough | MemoryLevel::Short => false,
-                        MemoryLevel::NearlyFull => state.sets_large_xattr(op) || !self.is_small_owner(caller),
+                        MemoryLevel::NearlyFull => {
+                            state.namespace.sets_large_xattr(op) || !self.is_small_owner(caller)
+                        }
                         MemoryLevel::Full => true,
                     }
             }
@@ -211,7 +215,7 @@ impl FileStateMachine {
     /// Do the inodes of this user take a very small part of the group's memory? Root owns what the operator makes.
     fn is_small_owner(&self, caller: &Caller) -> bool {
         let state = &self.group.state;
-        let inodes = state.owner_use(Owner::User(caller.uid)).inodes;
+        let inodes = state.namespace.owner_use(Owner::User(caller.uid)).inodes;
         !caller.is_root() && inodes.saturating_mul(RECORD_BYTES * SMALL_OWNERS) < state.memory()
     }
 

@@ -69,7 +69,7 @@ impl FileStateMachine {
         if requester.is_some_and(|requester| Gate::new(&self.group.state, requester).is_none()) {
             return Ok(RequestFate::Unknown);
         }
-        if !self.group.is_ready_leader() || self.group.state.sessions.get(&session).is_some() {
+        if !self.group.is_ready_leader() || self.group.state.sessions.records().get(&session).is_some() {
             return Err(Denied::Unavailable("this replica has not applied the end of the session".into()));
         }
         Ok(match self.expired.fate(session, sequence, requester.map(|requester| requester.id)) {
@@ -146,7 +146,7 @@ impl FileStateMachine {
             return Some(Denied::Unavailable("the new leader has not applied its log yet".into()));
         }
         // The command may have records of a group that has risen before this one.
-        if self.group.state.group() != GroupId::ROOT {
+        if self.group.state.layout.group() != GroupId::ROOT {
             return Some(Denied::Unavailable(
                 "the group has not reached the cluster's format level yet".into(),
             ));
@@ -215,17 +215,19 @@ impl FileStateMachine {
             sessions.iter().for_each(|session| self.expired.remember(&self.group.state, *session));
         }
         self.follow_delegations(&command.kind);
-        let (before, extents_before) = (self.group.state.usage(), self.group.state.extents_count());
-        let key_changes = self.group.state.key_changes();
-        let classes_hash = self.group.state.classes_hash();
+        let (before, extents_before) = (self.group.state.data.usage(), self.group.state.data.extents_count());
+        let key_changes = self.group.state.keys.key_changes();
+        let classes_hash = self.group.state.classes.records_hash();
         let applied = apply_in_term(&mut self.group.state, (index, term), &command);
-        if self.group.state.key_changes() != key_changes || self.group.state.classes_hash() != classes_hash {
+        if self.group.state.keys.key_changes() != key_changes
+            || self.group.state.classes.records_hash() != classes_hash
+        {
             self.known_groups.observe(&self.group.state);
         }
         self.free_discarded();
         self.spare_linked(&command.kind);
         if let CommandKind::Hosts(_) = &command.kind {
-            self.revoked.extend(self.group.state.revoked().cloned());
+            self.revoked.extend(self.group.state.hosts.revoked().cloned());
         }
         self.share_layout(&command.kind, &applied.reply);
         self.follow_snapshots(&command.kind, &applied.reply);
@@ -259,7 +261,7 @@ impl FileStateMachine {
         if let Reply::NeedsAllowance(shortage) = &applied.reply
             && self.group.is_ready_leader()
         {
-            self.known_groups.add_shortage(self.group.state.group(), shortage.clone());
+            self.known_groups.add_shortage(self.group.state.layout.group(), shortage.clone());
         }
         if matches!(applied.reply, Reply::Again) {
             self.transactions.again = Some(command.kind);
@@ -299,7 +301,7 @@ impl FileStateMachine {
             _ => false,
         };
         if may_link {
-            self.opens.forget_collected(|inode| self.group.state.is_orphan(inode));
+            self.opens.forget_collected(|inode| self.group.state.namespace.is_orphan(inode));
         }
     }
 
@@ -311,7 +313,13 @@ impl FileStateMachine {
         let (state, now) = (&self.group.state, self.group.now());
         let user = (state.export_of(session), uid);
         self.inline_use.add(user, inline_memory(op), now);
-        self.back_pressure.pause(user, op, (before, state.usage()), state.chunk_servers.len(), now)
+        self.back_pressure.pause(
+            user,
+            op,
+            (before, state.data.usage()),
+            state.disks.chunk_servers().len(),
+            now,
+        )
     }
 
     fn effects(&mut self, effects: &[Effect], index: u64, term: u64) {
@@ -322,7 +330,7 @@ impl FileStateMachine {
                 Effect::SessionOpened(session) => {
                     self.contacts.heard(*session, now);
                     self.opens.began(*session, here);
-                    if self.group.state.caches(*session) {
+                    if self.group.state.sessions.caches(*session) {
                         self.on_caching_enabled(*session, here, index);
                     }
                 }
@@ -354,7 +362,8 @@ impl FileStateMachine {
         let mut granted = self.grant_for_change(change, &reply, index);
         // No other session can have opened a file that was just created.
         granted.delegated = held && created(&reply).is_some_and(|created| granted.inodes.contains(&created));
-        let slot_moves = created(&reply).map_or(0, |inode| self.group.state.ownership(inode.slot()).moves());
+        let slot_moves =
+            created(&reply).map_or(0, |inode| self.group.state.layout.ownership(inode.slot()).moves());
         self.renew_session(ChangeReply { reply, index, granted, held, slot_moves, pause })
     }
 

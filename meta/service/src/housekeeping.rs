@@ -35,7 +35,7 @@ impl FileStateMachine {
         }
         let now = self.group.now();
         let records = Cell::new(0);
-        let is_root = self.group.state.group() == GroupId::ROOT;
+        let is_root = self.group.state.layout.group() == GroupId::ROOT;
         if !is_root {
             self.contacts.renew_unless_evicted(now);
         }
@@ -81,9 +81,9 @@ impl FileStateMachine {
             || self.handover.is_some()
             || !self.barriers.is_idle()
             || state.has_cuts()
-            || state.has_dropped_records()
-            || state.has_returns()
-            || state.orphans_from(None).next().is_some_and(|orphan| orphan.volume().is_none())
+            || state.undo.has_dropped_records()
+            || state.data.has_returns()
+            || state.namespace.orphans_from(None).next().is_some_and(|orphan| orphan.volume().is_none())
             || self.volumes.has_timed_work(state)
             || !self.known_groups.slots().news_for(state, 1).is_empty()
     }
@@ -94,8 +94,8 @@ impl FileStateMachine {
             return;
         }
         let state = &self.group.state;
-        for process in BTreeSet::from_iter(state.chunk_servers().map(|(_, disk)| disk.process)) {
-            for session in state.sessions_of(PrincipalId::of(&Principal::chunk(process))) {
+        for process in BTreeSet::from_iter(state.disks.all().map(|(_, disk)| disk.process)) {
+            for session in state.sessions.of_principal(PrincipalId::of(&Principal::chunk(process))) {
                 self.opens.began(session, true);
             }
         }
@@ -103,19 +103,20 @@ impl FileStateMachine {
 
     /// A session may have come with a slot, or have stopped polling. The other groups send its client here.
     pub(super) fn report_awaited_sessions(&self) {
-        if self.group.state.is_closed() {
+        if self.group.state.layout.is_closed() {
             // Clients no longer answer a closed group, and have no open file in it.
-            return self.known_groups.reports().set_awaited(self.group.state.group(), Vec::new());
+            return self.known_groups.reports().set_awaited(self.group.state.layout.group(), Vec::new());
         }
-        if self.group.state.group() != GroupId::ROOT {
+        if self.group.state.layout.group() != GroupId::ROOT {
             let sessions = self.opens.unattached().take(COMMAND_IDS_MAX).map(|session| session.0);
-            self.known_groups.reports().set_awaited(self.group.state.group(), sessions.collect());
+            self.known_groups.reports().set_awaited(self.group.state.layout.group(), sessions.collect());
         }
     }
 
     /// Evicts the sessions that do not report their open files to the leader of some group.
     pub(super) fn evict_unattached(&mut self) {
-        if self.group.state.group() != GroupId::ROOT || plant!("unattached-session-stays", false, true) {
+        if self.group.state.layout.group() != GroupId::ROOT || plant!("unattached-session-stays", false, true)
+        {
             return;
         }
         let wait_max = self.contacts.lifetime().saturating_add(ATTACH_GRACE);
@@ -166,8 +167,11 @@ impl FileStateMachine {
         let ids_max = self.ids_per_command();
         let (state, leases) = (&self.group.state, &mut self.leasing.table);
         self.opens.forget_collected(|inode| awaits_collection(state, inode));
-        let orphans =
-            state.orphans_from(plant!("orphan-kept-for-ever", None, state.orphans_from(None).next()));
+        let orphans = state.namespace.orphans_from(plant!(
+            "orphan-kept-for-ever",
+            None,
+            state.namespace.orphans_from(None).next()
+        ));
         // The slots of volumes come last.
         let orphans = orphans.take_while(|orphan| orphan.volume().is_none());
         let orphans = orphans.chain(self.volumes.unpinned_orphans(state, ids_max));

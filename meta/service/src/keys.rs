@@ -23,8 +23,8 @@ pub struct KnownKeys {
 impl KnownKeys {
     pub(crate) fn observe(&mut self, root: &State) {
         // A replica that has replaced a lost one may lag behind it.
-        if (root.generation(), root.key_changes()) > (self.generation, self.keys.changes()) {
-            self.generation = root.generation();
+        if (root.backups.generation(), root.keys.key_changes()) > (self.generation, self.keys.changes()) {
+            self.generation = root.backups.generation();
             self.keys = root.class_keys();
             self.opened = None;
         }

@@ -118,7 +118,7 @@ impl FileStateMachine {
         on_apply: Option<ApplyHook>,
         outbox: Outbox,
     ) -> Self {
-        revoked.extend(group.state.revoked().cloned());
+        revoked.extend(group.state.hosts.revoked().cloned());
         Self::observe_first_state(&group, &known_groups);
         let drift_ppm = group.config().group.drift_ppm;
         Self {
@@ -158,7 +158,7 @@ impl FileStateMachine {
     /// Halts a server whose root replica has joined a restored cluster while it still has the old groups.
     fn observe_first_state(group: &RaftGroup<Self>, known_groups: &KnownGroups) {
         known_groups.observe(&group.state);
-        if !group.state.is_vacant() && known_groups.mixes_generations(&group.state) {
+        if !group.state.layout.is_vacant() && known_groups.mixes_generations(&group.state) {
             group.env.halt(GROUPS_REPLACED.to_owned());
         }
     }
@@ -365,7 +365,7 @@ impl StateMachine for FileStateMachine {
     fn is_idle(&self) -> bool {
         let is_unused =
             || self.group.now() >= self.used_at + self.config.idle_after && !self.has_timed_work();
-        self.group.state.group() != GroupId::ROOT && (!self.group.leads() || is_unused())
+        self.group.state.layout.group() != GroupId::ROOT && (!self.group.leads() || is_unused())
     }
 
     fn housekeeping(&mut self) {
@@ -391,9 +391,9 @@ impl StateMachine for FileStateMachine {
     fn elected(&mut self, term: u64) {
         let (state, now) = (&self.group.state, self.group.now());
         (self.deletion.in_flight, self.used_at) = (0, now);
-        self.contacts.lead(state.sessions(), now);
-        self.opens.lead(term, state.sessions());
-        self.leasing.table.lead(term, state.caching_sessions(), now);
+        self.contacts.lead(state.sessions.ids(), now);
+        self.opens.lead(term, state.sessions.ids());
+        self.leasing.table.lead(term, state.sessions.caching(), now);
         self.attach_workers();
         self.share_lease_budget();
     }
@@ -420,13 +420,13 @@ impl StateMachine for FileStateMachine {
         let mut roster = self.group.state.roster()?;
         for (server, entry) in roster.servers.iter_mut().filter(|(_, entry)| entry.is_leaving) {
             entry.is_needed =
-                self.known_groups.reports().may_host(*server, self.group.state.groups().skip(1));
+                self.known_groups.reports().may_host(*server, self.group.state.layout.groups().skip(1));
         }
         Some(roster)
     }
 
     fn installed(&mut self) {
-        self.revoked.extend(self.group.state.revoked().cloned());
+        self.revoked.extend(self.group.state.hosts.revoked().cloned());
         Self::observe_first_state(&self.group, &self.known_groups);
         self.clients.clear();
         self.contacts = Contacts::new(self.config.session_lifetime, self.group.config().group.drift_ppm);
@@ -438,14 +438,14 @@ impl StateMachine for FileStateMachine {
         let between_groups = Load { what: "commands between groups", value, limit: requests_max };
         let of_groups = self.transactions.loads(requests_max as usize).into_iter().chain([between_groups]);
         // Claims from an earlier leader are granted also beyond the budget.
-        let leases_max = self.config.leases_max + CLAIMS_MAX * state.sessions_count();
+        let leases_max = self.config.leases_max + CLAIMS_MAX * state.sessions.count();
         [
-            (SESSIONS, state.sessions_count(), state.config().sessions_max),
-            ("cached replies", state.answers_count(), state.answers_max()),
-            ("file extents", state.extents_count(), self.extents_limit()),
+            (SESSIONS, state.sessions.count(), state.config().sessions_max),
+            ("cached replies", state.sessions.answers_count(), state.answers_max()),
+            ("file extents", state.data.extents_count(), self.extents_limit()),
             ("records", state.records_count(), u64::MAX),
-            ("trash records", state.trash_total().records as usize, u64::MAX),
-            ("undo records", state.undo_records_count(), u64::MAX),
+            ("trash records", state.trash.total().records as usize, u64::MAX),
+            ("undo records", state.undo.records_count(), u64::MAX),
             ("leases", self.leasing.table.count(), leases_max as u64),
             ("lease cooldowns", self.leasing.table.cooldowns(), u64::MAX),
             (

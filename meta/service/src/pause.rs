@@ -101,7 +101,8 @@ impl FileStateMachine {
             .backup_until
             .take_if(|until| self.group.now() >= *until && plant!("barrier-waits-for-its-end", true, false));
         let Some(barrier) = &mut self.barriers.snapshot else { return };
-        let is_drained = self.group.state.intents.is_empty() && !self.transactions.is_preparing();
+        let is_drained =
+            self.group.state.transactions.intents_table().is_empty() && !self.transactions.is_preparing();
         let is_drained = plant!("barrier-ignores-intents", is_drained, true);
         let is_overdue = self.group.now() >= barrier.until;
         if let Some(reply) = barrier.drain.take_if(|_| is_drained || is_overdue) {
@@ -127,7 +128,7 @@ impl FileStateMachine {
             }
             BarrierStep::Check if self.is_saving_first() => busy("it is saving a large file for a snapshot"),
             BarrierStep::Check => Ok(()),
-            BarrierStep::Drain(number) if number <= self.group.state.snapshot_numbers(None).current => {
+            BarrierStep::Drain(number) if number <= self.group.state.undo.snapshot_numbers(None).current => {
                 busy("it has passed this barrier")
             }
             BarrierStep::Drain(number) => {

@@ -203,7 +203,7 @@ impl FileStateMachine {
         if let Some(reply) = self.confine_read(read) {
             return reply;
         }
-        if !self.group.state.has_session(read.session) {
+        if !self.group.state.sessions.contains(read.session) {
             return ReadReply::UnknownSession;
         }
         self.limit_to_local_data(&mut read.request);
@@ -308,13 +308,13 @@ impl FileStateMachine {
             ReadRequest::Release { update, inodes, made } => self.opens.release(*update, inodes, made),
             ReadRequest::Attach { update, inodes, writes, target, gains_hash } => {
                 let state = &self.group.state;
-                if state.slot_gains() != *gains_hash {
+                if state.layout.slot_gains() != *gains_hash {
                     return Err(Refusal::Conflict);
                 }
                 // An intent may be about to create the inode.
                 let exists = |inode| state.live_attr(inode).is_some() || state.is_locked(inode);
                 let is_valid = |inode: &InodeId| {
-                    state.owns(*inode) && plant!("invented-inode-attached", exists(*inode), true)
+                    state.layout.owns(*inode) && plant!("invented-inode-attached", exists(*inode), true)
                 };
                 let inodes = Vec::from_iter(inodes.iter().copied().filter(is_valid));
                 self.opens.attach(*update, *target, &inodes, writes)?;

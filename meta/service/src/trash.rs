@@ -5,7 +5,7 @@ use crate::FileStateMachine;
 impl FileStateMachine {
     /// If memory is full: will a purge free some?
     pub(crate) fn expects_memory_from_trash(&self) -> bool {
-        self.group.state.trash_total().records > 0
+        self.group.state.trash.total().records > 0
             || self.known_groups.memory().counts_trash(self.group.now())
     }
 

@@ -4,12 +4,22 @@
 
 use crate::command::Reply;
 use crate::store::field::keyed_records;
-use crate::{State, fields};
+use crate::store::subject::subject;
+use crate::{Hosts, State, StateTable, fields};
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::time::WallTime;
 use std::collections::BTreeSet;
+
+subject! {
+    /// The hashes of the metaloggers' audit logs.
+    pub struct Chains {
+        tables {
+            chains: StateTable<crate::audit::ChainRecord>,
+        }
+    }
+}
 
 /// Max metaloggers with marks.
 pub const CHAINS_MAX: usize = 16;
@@ -76,7 +86,7 @@ impl ChainRecord {
     }
 }
 
-impl State {
+impl Chains {
     /// The marks of all metaloggers with their principals. Each one's latest comes last.
     pub fn chain_marks(&self) -> impl Iterator<Item = (&str, Mark)> {
         self.chains.iter().flat_map(|(_, chain)| {
@@ -85,7 +95,7 @@ impl State {
         })
     }
 
-    pub(crate) fn apply_chain(&mut self, time: WallTime, report: &ChainReport) -> Reply {
+    pub(crate) fn apply_chain(&mut self, hosts: &Hosts, time: WallTime, report: &ChainReport) -> Reply {
         let Ok(principal) = report.principal.parse::<Principal>() else {
             return Reply::Refused(Refusal::Invalid);
         };
@@ -93,7 +103,9 @@ impl State {
         let mark = Mark { time, round: report.round };
         let known = self.chains.get(&key).cloned();
         if known.is_none() && self.chains.len() >= CHAINS_MAX {
-            let Some(unused) = self.unused_chain(mark.day()) else { return Reply::Refused(Refusal::NoSpace) };
+            let Some(unused) = self.unused_chain(hosts, mark.day()) else {
+                return Reply::Refused(Refusal::NoSpace);
+            };
             self.chains.remove(&unused);
         }
         let new = || ChainRecord { principal: report.principal.clone(), kept: Vec::new(), latest: mark };
@@ -104,10 +116,10 @@ impl State {
     }
 
     /// The oldest chain whose metalogger is revoked, or has been silent for a year.
-    fn unused_chain(&self, today: i64) -> Option<u64> {
+    fn unused_chain(&self, hosts: &Hosts, today: i64) -> Option<u64> {
         let unused = self.chains.iter().filter(|(_, chain)| {
             today - chain.latest.day() > DAYS_MAX as i64
-                || self.revoked().any(|revoked| revoked.to_string() == chain.principal)
+                || hosts.revoked().any(|revoked| revoked.to_string() == chain.principal)
         });
         unused.min_by_key(|(_, chain)| chain.latest.time).map(|(key, _)| *key)
     }
@@ -122,11 +134,11 @@ mod tests {
     fn report(state: &mut State, name: usize, day: i64, position: u64, is_broken: bool) -> Reply {
         let round = RoundHash { feed: 1, position, hash: [7; 32] };
         let report = ChainReport { principal: format!("metalogger/m{name}"), round, is_broken };
-        state.apply_chain(WallTime(day * DAY_NANOS), &report)
+        state.audit.apply_chain(&state.hosts, WallTime(day * DAY_NANOS), &report)
     }
 
     fn positions(state: &State) -> Vec<u64> {
-        state.chain_marks().map(|(_, mark)| mark.round.position).collect()
+        state.audit.chain_marks().map(|(_, mark)| mark.round.position).collect()
     }
 
     #[test]

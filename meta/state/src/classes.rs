@@ -2,12 +2,22 @@
 
 use crate::command::Reply;
 use crate::store::field::keyed_records;
-use crate::{SliceTime, State, fields};
+use crate::store::subject::subject;
+use crate::{SliceTime, State, StateTable, fields};
 use mooseng_core::class::{CLASSES_MAX, ClassDefinition, ClassId, Classes};
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::label::Label;
 use mooseng_core::namespace::Refusal;
 use std::collections::BTreeSet;
+
+subject! {
+    /// The named storage classes.
+    pub struct NamedClasses {
+        tables {
+            records: StateTable<ClassDefinition> => pub(crate) records,
+        }
+    }
+}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ClassCommand {
@@ -35,21 +45,23 @@ fields!(enum ClassCommand {
 });
 keyed_records! { 24 => ClassDefinition: ClassId, }
 
+impl NamedClasses {
+    pub fn all(&self) -> Classes {
+        Classes(self.records.iter().map(|(id, definition)| (*id, definition.clone())).collect())
+    }
+
+    pub fn records_hash(&self) -> u128 {
+        self.records.sum()
+    }
+}
+
 impl State {
-    pub fn classes(&self) -> Classes {
-        Classes(self.classes.iter().map(|(id, definition)| (*id, definition.clone())).collect())
-    }
-
-    pub fn classes_hash(&self) -> u128 {
-        self.classes.sum()
-    }
-
     /// The number that a definition has or would get. The error is one line for the operator.
     pub fn admit_class(&self, new: &ClassDefinition) -> Result<ClassId, String> {
         new.check()?;
         let bucket_of =
             |definition: &ClassDefinition| definition.stages.last().filter(|stage| stage.is_bucket())?.pool;
-        if self.current_key(new.key.as_ref()).is_none() {
+        if self.keys.current_key(new.key.as_ref()).is_none() {
             if let Some(key) = &new.key {
                 return Err(format!("key: there is no key `{key}`; run `mooseng key create {key}` first"));
             }
@@ -57,8 +69,8 @@ impl State {
                 return Err("key: a bucket takes only encrypted data; name a key with --key".into());
             }
         }
-        let Some((id, old)) = self.classes.iter().find(|(_, old)| old.name == new.name) else {
-            let next = self.classes.iter().last().map_or(1, |(last, _)| last.get() + 1);
+        let Some((id, old)) = self.classes.records.iter().find(|(_, old)| old.name == new.name) else {
+            let next = self.classes.records.iter().last().map_or(1, |(last, _)| last.get() + 1);
             return ClassId::new(next)
                 .ok_or_else(|| format!("name: all {CLASSES_MAX} classes are taken; redefine one of them"));
         };
@@ -76,18 +88,19 @@ impl State {
         match command {
             ClassCommand::Define(definition) => {
                 let Ok(id) = self.admit_class(definition) else { return Reply::Refused(Refusal::Invalid) };
-                self.classes.insert(id, definition.clone());
-                self.note_key_change();
+                self.classes.records.insert(id, definition.clone());
+                self.keys.note_key_change();
             }
             ClassCommand::AddBucket { label, bucket, servers } => {
-                return self.add_bucket(*label, *bucket, servers);
+                return self.disks.add_bucket(*label, *bucket, servers);
             }
-            ClassCommand::RemoveBucket { label, servers } => return self.remove_bucket(*label, servers),
+            ClassCommand::RemoveBucket { label, servers } => {
+                return self.disks.remove_bucket(*label, servers);
+            }
             ClassCommand::Renew(times) => {
                 for &(slice, time) in times {
-                    let stored = self.stored_id(slice);
-                    if !self.is_frozen(slice.slot()) && self.rewritable(stored).is_some() {
-                        self.live.change(&stored, |live| live.time = live.time.max(time));
+                    if !self.moves.is_frozen(&self.layout, slice.slot()) {
+                        self.data.renew(slice, time);
                     }
                 }
             }

@@ -43,31 +43,31 @@ impl Delta {
 impl State {
     /// Turns the reports on. From here on, the owner must take them after each command.
     pub fn record_deltas(&mut self) {
-        self.deltas.get_or_insert_default();
+        self.current.deltas.get_or_insert_default();
     }
 
     pub fn take_deltas(&mut self) -> Vec<Delta> {
-        self.deltas.as_mut().map(std::mem::take).unwrap_or_default()
+        self.current.deltas.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     pub(crate) fn begin_delta(&mut self, delta: impl FnOnce() -> Delta) {
-        if let Some(deltas) = &mut self.deltas {
+        if let Some(deltas) = &mut self.current.deltas {
             deltas.push(delta());
         }
     }
 
     /// Adds an edit to the command's last delta.
     pub(crate) fn add_to_delta(&mut self, edit: impl FnOnce() -> DeltaEdit) {
-        let Some(deltas) = &mut self.deltas else { return };
+        let Some(deltas) = &mut self.current.deltas else { return };
         match deltas.last_mut() {
             Some(delta) => delta.edits.push(edit()),
-            None => deltas.push(Delta { time: self.command_time, edits: vec![edit()], ..Delta::default() }),
+            None => deltas.push(Delta { time: self.current.time, edits: vec![edit()], ..Delta::default() }),
         }
     }
 
     /// Reports an operation that has succeeded, unless it changes names: those pass [`State::commit`].
     pub(crate) fn report_op(&mut self, ctx: &ApplyContext<'_>, op: &Op) {
-        let Some(deltas) = &mut self.deltas else { return };
+        let Some(deltas) = &mut self.current.deltas else { return };
         let shape = op.shape();
         let Some(inode) = shape.inodes[0] else { return };
         let also_sets_rights = matches!(op, Op::SetAttr { change, .. }
@@ -95,7 +95,9 @@ impl State {
         commits: impl Iterator<Item = (IntentId, &'a crate::CommitRecord)>,
     ) -> State {
         let mut state = self.clone();
-        for (_, commit) in commits.filter(|(intent, _)| self.intents.get(intent).is_some()) {
+        for (_, commit) in
+            commits.filter(|(intent, _)| self.transactions.intents_table().get(intent).is_some())
+        {
             for edit in &commit.edits {
                 if matches!(edit, Edit::PutEntry(_) | Edit::RemoveEntry { .. }) {
                     state.edit(edit.clone(), |old| old);

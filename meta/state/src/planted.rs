@@ -11,12 +11,12 @@ pub(crate) fn add_dangling_entry(state: &mut State, region: u8, op: &Op) {
     let (true, [Some((parent, name)), _]) = (op.creates_inode(), op.names()) else { return };
     let EntryLookup::Free(key) = state.lookup_entry(parent, name) else { return };
     let dangling = InodeId::new(region, IdKind::File, key.directory.slot(), 1).unwrap_or(key.directory);
-    state.entries.insert(key, EntryRecord::new(name, dangling, FileKind::Regular));
+    state.namespace.insert_entry(key, EntryRecord::new(name, dangling, FileKind::Regular));
 }
 
 /// Overlooks the cuts of deleted files.
 pub(crate) fn has_cuts_in_files(state: &State) -> bool {
-    state.cuts.iter().any(|(border, _)| state.inodes.get(&border.inode).is_some())
+    state.data.cuts().iter().any(|(border, _)| state.namespace.inodes().get(&border.inode).is_some())
 }
 
 pub(crate) fn restart_numbers(state: &mut State, slots: &SlotSet) {

@@ -33,10 +33,10 @@ pub fn query(state: &State, caller: &Caller, query: &Query) -> Outcome {
 pub(crate) fn query_tables(state: &State, caller: &Caller, query: &Query) -> Outcome {
     match query {
         Query::Lookup { parent, name } => {
-            permission::may_search(caller, state.directory(*parent)?)?;
+            permission::may_search(caller, state.namespace.directory(*parent)?)?;
             let (key, inode) = state.find(*parent, name)?;
-            if !state.owns(inode) {
-                let kind = state.entries.get(&key).ok_or(Refusal::NotFound)?.kind();
+            if !state.layout.owns(inode) {
+                let kind = state.namespace.entries().get(&key).ok_or(Refusal::NotFound)?.kind();
                 return Ok(Answer::Elsewhere { inode, kind });
             }
             state.attr(inode).map(Answer::Attr).ok_or(Refusal::Stale)
@@ -44,38 +44,39 @@ pub(crate) fn query_tables(state: &State, caller: &Caller, query: &Query) -> Out
         Query::GetAttr { inode } => state.attr(*inode).map(Answer::Attr).ok_or(Refusal::Stale),
         Query::Map { inode, offset, length } => map(state, *inode, *offset, *length),
         Query::ReadDir { directory, cookie, limit } => {
-            permission::may(caller, state.directory(*directory)?, Access::READ)?;
+            permission::may(caller, state.namespace.directory(*directory)?, Access::READ)?;
             list(state, *directory, *cookie, *limit)
         }
-        Query::ReadLink { inode } => match state.targets.get(inode) {
+        Query::ReadLink { inode } => match state.namespace.targets().get(inode) {
             Some(link) => link.target().map(Answer::Target),
-            None if state.inodes.get(inode).is_some() => Err(Refusal::Invalid),
+            None if state.namespace.inodes().get(inode).is_some() => Err(Refusal::Invalid),
             None => Err(Refusal::Stale),
         },
         Query::Parent { directory } => {
-            let record = state.directory(*directory)?;
+            let record = state.namespace.directory(*directory)?;
             permission::may_search(caller, record)?;
             Ok(Answer::Parent(record.parent()))
         }
         Query::Access { inode, access } => {
-            let record = state.inode_with_acl(*inode)?;
+            let record = state.namespace.inode_with_acl(*inode)?;
             permission::may(caller, record, *access)?;
             Ok(Answer::Attr(record.attr(*inode)))
         }
         Query::GetXattr { inode, name } => {
-            let record = state.inode_with_acl(*inode)?;
+            let record = state.namespace.inode_with_acl(*inode)?;
             record.rights().may_get_xattr(caller, name, record.acl)?;
             if let Some(kind) = name.acl_kind() {
-                let acl = state.acl(*inode, &record, kind).ok_or(Refusal::NoAttribute)?;
+                let acl = state.namespace.acl(*inode, &record, kind).ok_or(Refusal::NoAttribute)?;
                 return Ok(Answer::Value(acl.encode()));
             }
-            let xattr = state.xattrs.get(&XattrKey::new(*inode, name)).ok_or(Refusal::NoAttribute)?;
+            let xattr =
+                state.namespace.xattrs().get(&XattrKey::new(*inode, name)).ok_or(Refusal::NoAttribute)?;
             Ok(Answer::Value(Bytes::copy_from_slice(&xattr.0)))
         }
         Query::ListXattr { inode } => {
-            let record = state.inodes.get(inode).ok_or(Refusal::Stale)?;
+            let record = state.namespace.inodes().get(inode).ok_or(Refusal::Stale)?;
             // The names were validated on creation and on restore from an image.
-            let names = state.xattrs_of(*inode).map(|(key, _)| XattrName::new(key.name().to_vec()));
+            let names = state.namespace.xattrs_of(*inode).map(|(key, _)| XattrName::new(key.name().to_vec()));
             let mut names: Vec<XattrName> = names.collect::<Result<_, _>>()?;
             names.retain(|name| name.space() != XattrNamespace::Trusted || caller.is_root());
             names.extend(record.acls.kinds().map(XattrName::from));
@@ -83,16 +84,20 @@ pub(crate) fn query_tables(state: &State, caller: &Caller, query: &Query) -> Out
             Ok(Answer::XattrNames(names))
         }
         Query::GetLock { inode, session, lock } => {
-            state.inodes.get(inode).ok_or(Refusal::Stale)?;
-            let found = state.conflicting_lock(*inode, *session, lock);
+            state.namespace.inodes().get(inode).ok_or(Refusal::Stale)?;
+            let found = state.locks.conflicting_lock(*inode, *session, lock);
             Ok(Answer::Lock(found.map(|(_, lock)| lock)))
         }
 
         Query::Usage { directory } => {
-            let record = state.directory(*directory)?;
+            let record = state.namespace.directory(*directory)?;
             permission::may(caller, record, Access::READ)?;
             let retention = record.retention();
-            Ok(Answer::Usage { totals: state.totals(*directory), quota: state.quota(*directory), retention })
+            Ok(Answer::Usage {
+                totals: state.totals(*directory),
+                quota: state.quotas.get(*directory),
+                retention,
+            })
         }
         Query::Space { inode } => space(state, *inode, &|_| true),
     }
@@ -100,7 +105,7 @@ pub(crate) fn query_tables(state: &State, caller: &Caller, query: &Query) -> Out
 
 /// The tightest limits of the quotas that the caller may see.
 pub fn space(state: &State, inode: InodeId, is_shown: &dyn Fn(InodeId) -> bool) -> Outcome {
-    state.inodes.get(&inode).ok_or(Refusal::Stale)?;
+    state.namespace.inodes().get(&inode).ok_or(Refusal::Stale)?;
     let [bytes, inodes] = state.shown_limits(inode, is_shown);
     Ok(Answer::Space { bytes, inodes })
 }
@@ -108,7 +113,7 @@ pub fn space(state: &State, inode: InodeId, is_shown: &dyn Fn(InodeId) -> bool) 
 /// The intents whose transactions may have changed the result of a query already. If there are any, the result is
 /// valid only once their coordinators have confirmed that they were uncommitted.
 pub fn intents_met(state: &State, query: &Query) -> BTreeSet<IntentId> {
-    if plant!("read-ignores-intent", state.intents.is_empty(), true) {
+    if plant!("read-ignores-intent", state.transactions.intents_table().is_empty(), true) {
         return BTreeSet::new();
     }
     // A change of a name changes the times and the version of its directory.
@@ -135,7 +140,7 @@ pub fn items_read(state: &State, query: &Query) -> Vec<Item> {
 fn list(state: &State, directory: InodeId, cookie: u64, limit: u32) -> Outcome {
     let limit = limit.min(limit!(ENTRIES_MAX, 2)) as usize;
     let limit = plant!("control-short-listings", limit, limit.div_ceil(2));
-    let mut remaining = state.entries_after(directory, cookie);
+    let mut remaining = state.namespace.entries_after(directory, cookie);
     let mut entries = Vec::with_capacity(limit.min(64));
     for (cookie, entry) in remaining.by_ref().take(limit) {
         // The name was validated on creation and on restore from an image.
@@ -173,7 +178,7 @@ pub(crate) fn map_of(
     let (mut extents, mut slices, mut inline) = (Vec::<FileExtent>::new(), BTreeSet::<SliceId>::new(), 0);
     for extent in all {
         if !slices.contains(&extent.slice) {
-            inline += state.inline.get(&extent.slice).map_or(0, |record| record.bytes.len());
+            inline += state.data.inline().get(&extent.slice).map_or(0, |record| record.bytes.len());
         }
         if extents.len() == limit || (inline > limit!(INLINE_BYTES, 1) && !extents.is_empty()) {
             probe!("a map needs several replies");
@@ -185,6 +190,6 @@ pub(crate) fn map_of(
     }
     assert!(extents.iter().all(|extent| extent.offset >= offset && extent.end() <= end), "within the range");
     // The server adds the slices that are borrowed from other groups.
-    let slices = slices.into_iter().filter_map(|slice| state.resolve_slice(slice)).collect();
+    let slices = slices.into_iter().filter_map(|slice| state.data.resolve_slice(slice)).collect();
     Ok(Answer::Map { attr, extents, slices, end })
 }

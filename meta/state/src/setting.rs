@@ -1,12 +1,24 @@
 //! Cluster-wide settings, which `mooseng set` changes. A setting that is not set has no record, and each server then
 //! follows its own configuration.
 
-use crate::State;
 use crate::command::Reply;
 use crate::fields;
 use crate::store::field::keyed_records;
+use crate::store::subject::subject;
+use crate::{State, StateTable};
+use mooseng_core::label::Label;
 use mooseng_core::namespace::Refusal;
+use mooseng_core::schedule::PointSchedule;
 use mooseng_core::setting::Setting;
+
+subject! {
+    /// The cluster-wide settings that are set.
+    pub struct Settings {
+        tables {
+            records: StateTable<SettingValue> => pub(crate) records,
+        }
+    }
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SettingValue(u64);
@@ -14,25 +26,29 @@ pub(crate) struct SettingValue(u64);
 fields!(struct SettingValue { 0 });
 keyed_records! { 104 => SettingValue: Setting, }
 
-impl State {
-    pub fn setting(&self, setting: Setting) -> Option<u64> {
-        self.settings.get(&setting).map(|value| value.0)
+impl Settings {
+    pub fn get(&self, setting: Setting) -> Option<u64> {
+        self.records.get(&setting).map(|value| value.0)
     }
 
+    pub fn workers_label(&self) -> Option<Label> {
+        Label::from_raw(self.get(Setting::WorkersLabel)?)
+    }
+
+    pub fn point_schedule(&self) -> PointSchedule {
+        self.get(Setting::PointsKeep).and_then(PointSchedule::from_raw).unwrap_or_default()
+    }
+}
+
+impl State {
     pub(crate) fn apply_setting(&mut self, setting: Setting, value: Option<u64>) -> Reply {
         match value {
             Some(value) if setting.check(value).is_err() => return Reply::Refused(Refusal::Invalid),
-            Some(value) => self.settings.insert(setting, SettingValue(value)),
-            None => self.settings.remove(&setting),
+            Some(value) => self.settings.records.insert(setting, SettingValue(value)),
+            None => self.settings.records.remove(&setting),
         };
-        self.follow_point_schedule();
+        self.backups.follow_point_schedule(&self.settings);
         Reply::Done
-    }
-
-    pub(crate) fn mark_hosts(&mut self) {
-        for number in Vec::from_iter(self.hosts().map(|(number, _)| number)) {
-            self.hosts.change(&number, |host| host.is_marked = true);
-        }
     }
 }
 
@@ -56,10 +72,10 @@ mod tests {
         assert_eq!(set(&mut state, Some((4 << 20) - 1)), Reply::Refused(Refusal::Invalid));
         let mut state = restore(image(&state)).unwrap();
         assert_eq!(
-            Setting::ALL.map(|setting| state.setting(setting)),
+            Setting::ALL.map(|setting| state.settings.get(setting)),
             [Some(4 << 20), None, None, None, None, None, None]
         );
-        assert_eq!((set(&mut state, None), state.setting(Setting::RepairRate)), (Reply::Done, None));
+        assert_eq!((set(&mut state, None), state.settings.get(Setting::RepairRate)), (Reply::Done, None));
     }
 
     #[test]
@@ -68,7 +84,7 @@ mod tests {
         let mut state = State::new(StateConfig::default());
         let accepted = [0, 1, 100, 101].map(|value| apply_next(&mut state, share(value)) == Reply::Done);
         assert_eq!(accepted, [false, true, true, false]);
-        assert_eq!(restore(image(&state)).unwrap().setting(Setting::RepairShare), Some(100));
+        assert_eq!(restore(image(&state)).unwrap().settings.get(Setting::RepairShare), Some(100));
     }
 
     #[test]
@@ -78,6 +94,6 @@ mod tests {
         assert_eq!(apply_next(&mut state, set.clone()), Reply::Refused(Refusal::Unsupported));
         apply_next(&mut state, CommandKind::RaiseLevel { level: Level::TEST });
         assert_eq!(apply_next(&mut state, set), Reply::Done);
-        assert_eq!(restore(image(&state)).unwrap().setting(Setting::Test), Some(7));
+        assert_eq!(restore(image(&state)).unwrap().settings.get(Setting::Test), Some(7));
     }
 }

@@ -9,12 +9,13 @@ use std::collections::BTreeSet;
 impl State {
     /// `None` for the session of an operator or a worker.
     pub fn export_of(&self, session: SessionId) -> Option<PrincipalId> {
-        self.session_owner(session).filter(|owner| self.exports.get(owner).is_some())
+        self.sessions.owner(session).filter(|owner| self.exports.records().get(owner).is_some())
     }
 
     /// The sessions that count as one holder with this one.
     pub fn holder_of(&self, session: SessionId) -> BTreeSet<SessionId> {
-        self.export_of(session).map_or_else(|| [session].into(), |export| self.sessions_of(export).collect())
+        self.export_of(session)
+            .map_or_else(|| [session].into(), |export| self.sessions.of_principal(export).collect())
     }
 
     /// May a session add an entry to a shared table? `entries` has the session of each of the `used` ones.

@@ -1,11 +1,11 @@
-//! The list of all tables, and the lookups that several subjects share.
+//! The list of all subjects, and the lookups that span them.
 
 use crate::backup::generation::Generation;
-use crate::backup::{BackupRecord, Held, slot_backups};
-use crate::chunk_servers::part_index::{ClassTotal, PartTotal};
+use crate::backup::{BackupRecord, slot_backups};
 use crate::data::extent_table::ExtentTable;
 use crate::data::formats::FormatTotal;
 use crate::data::loans::{Borrowed, Loan, LoanSerial};
+use crate::data::part_index::{ClassTotal, PartTotal};
 use crate::data::recent::{FileChange, Recent, SliceChange};
 use crate::data::rewrite::Alias;
 use crate::data::slice_sets::SliceSets;
@@ -34,13 +34,12 @@ use crate::snapshots::catalog;
 use crate::store::by_slot::{BySlot, Partition, Partitioned, SlotSums};
 use crate::store::digest::Digest;
 use crate::store::edits::{Editable, RecordEdit, RecordEdits, edits};
-use crate::store::slot_records::slot_records;
+use crate::store::subject::{SlotSubject, Subject, assert_distinct};
+use crate::store::subjects::subjects;
 use crate::store::summary::Summary;
-use crate::store::tables;
 use crate::store::tracked::Tracked;
 use crate::store::tree::Tree;
 use crate::trash::{EarlyPurge, RemovedName, TrashItem, TrashQueue, TrashTotal, TrashedInode};
-use crate::undo;
 use crate::volumes::{DecodedFederation, FederationPart, RecordPart};
 use crate::{
     AllocatedReplica, Amount, AnswerKey, Arrival, Balancing, CachedReply, CachingSession, CallId,
@@ -48,6 +47,11 @@ use crate::{
     Garbage, Inline, Inode, InodeWithAcl, Intent, IntentId, Item, Live, LockTable, Nonce, Orphan, Pending,
     Placement, Reader, Rebalance, ServerMode, SessionRecord, Shortage, SliceCounter, SliceMark, SlotSet,
     StateConfig, StateRecord, StateTable, SymlinkTarget, Table, TableVisitor, Usage, Xattr, XattrKey, fields,
+};
+use crate::{
+    Backups, Chains, Data, Delegations, Disks, Exports, Hosts, Keys, LastMoves, Layout, Locks, Moves,
+    NamedClasses, Namespace, OwnerQuotas, Payer, Quotas, Sessions, Settings, Snapshots, Transactions, Trash,
+    Undo, Volumes, hierarchy, undo,
 };
 use mooseng_core::age::ClockHistory;
 use mooseng_core::class::ClassDefinition;
@@ -63,194 +67,52 @@ use mooseng_core::{plant, probe};
 use mooseng_volume::Change;
 use std::sync::Arc;
 
-tables::state! {
-    // The records of slots, which move with them. An edit names its table by its place in the first three lists.
-    slot_tables {
-        pub inodes: InodeTable,
-        pub entries: Tracked<EntryRecord>,
-        /// The next inode counter of every slot that has allocated an id.
-        pub counters: BySlot<StateTable<Counter>>,
-        /// Symlink targets.
-        pub(crate) targets: Tracked<SymlinkTarget>,
-        pub orphans: BySlot<StateTable<Orphan>>,
-        pub(crate) xattrs: Tracked<Xattr>,
-        pub(crate) extents: ExtentTable,
-        /// Ranges of files whose extents are hidden and still to be deleted.
-        pub(crate) cuts: BySlot<StateTable<Cut>>,
-        pub live: BySlot<StateTable<Live>>,
-        /// The stored IDs of rewritten slices, and the keys of encrypted ones.
-        pub(crate) aliases: BySlot<StateTable<Alias>>,
-        pub(crate) slice_keys: BySlot<StateTable<WrappedKey>>,
-        pub(crate) pending: BySlot<StateTable<Pending>>,
-        pub garbage: BySlot<StateTable<Garbage>>,
-        /// The next counter of every slot that has granted slices.
-        pub(crate) slice_counters: BySlot<StateTable<SliceCounter>>,
-        pub locks: LockTable,
-        /// The bytes of live slices that are not on chunk servers yet.
-        pub(crate) inline: BySlot<StateTable<Inline>>,
-        /// The live slices that only a backup refers to.
-        pub(crate) held: BySlot<StateTable<Held>>,
-        pub acls: Tracked<Acl>,
-        pub slice_marks: BySlot<StateTable<SliceMark>>,
-        /// The loans of a slot's slices, the slices that it has borrowed, and those that it returns.
-        pub(crate) loans: BySlot<StateTable<Loan>>,
-        pub(crate) borrowed: BySlot<StateTable<Borrowed>>,
-        pub(crate) returns: BySlot<StateTable<LoanSerial>>,
-        pub(crate) totals: BySlot<StateTable<Total>>,
-        pub(crate) further_names: Tracked<FurtherNames>,
-        /// The answer to each group's last batch of differences.
-        pub(crate) receipts: BySlot<StateTable<Receipt>>,
-        pub(crate) quotas: BySlot<StateTable<Quota>>,
-        pub(crate) orphan_limits: BySlot<StateTable<OrphanLimit>>,
-        pub(crate) slot_backups: BySlot<StateTable<slot_backups::SlotBackups>>,
-        pub(crate) volume_parts: BySlot<StateTable<RecordPart>>,
-        pub(crate) volume_numbers: BySlot<StateTable<undo::VolumeNumbers>>,
-        /// What inodes were at earlier barriers, with the values and the data that have changed since.
-        pub(crate) undo_records: BySlot<StateTable<undo::UndoRecord>>,
-        pub(crate) saved_values: BySlot<StateTable<undo::SavedValue>>,
-        pub(crate) saved_ranges: BySlot<StateTable<undo::SavedRange>>,
-        pub(crate) undo_files: BySlot<StateTable<undo::UndoFile>>,
-        pub(crate) removed_names: BySlot<StateTable<RemovedName>>,
-        pub(crate) trashed_inodes: BySlot<StateTable<TrashedInode>>,
-        pub(crate) last_moves: BySlot<StateTable<crate::exports::residence::LastMove>>,
-        pub(crate) removed_directories: BySlot<StateTable<RemovedDirectory>>,
-    }
-    // Derived, each partition from its own slot's records alone. They move with the slot as they are.
-    slot_indexes {
-        /// The extents that refer to inline slices.
-        pub(crate) inline_extents: BySlot<Tree<(SliceId, ExtentKey), ()>>,
-        /// The live slices with a part on each chunk server, and the totals of those parts.
-        pub(crate) server_slices: BySlot<SliceSets<ServerId>>,
-        pub(crate) part_totals: SlotSums<ServerId, PartTotal>,
-        /// The stored slices of files, by their raw storage class.
-        pub(crate) class_totals: SlotSums<u32, ClassTotal>,
-        /// The live slices by their raw format. The sets have those that a rewrite can replace.
-        pub(crate) format_totals: SlotSums<u64, FormatTotal>,
-        pub(crate) format_slices: BySlot<SliceSets<u64>>,
-        /// The reverse of the aliases.
-        pub(crate) first_ids: BySlot<Tree<SliceId, SliceId>>,
-        /// Space used by live slices.
-        pub(crate) usage: SlotSums<(), Usage>,
-        /// Undo records by their verdict.
-        pub(crate) undo_index: undo::UndoIndex,
-        pub(crate) undo_totals: undo::UndoTotals,
-        /// The trash by owner and expiry, and the first expiry of each queue.
-        pub(crate) trash_queues: BySlot<Tree<(TrashQueue, TrashItem), ()>>,
-        pub(crate) trash_heads: BySlot<Tree<(WallTime, TrashQueue), ()>>,
-        /// The trash of each owner, and of all.
-        pub(crate) trash_totals: SlotSums<Option<u32>, TrashTotal>,
-    }
-    // Like those, but a table keeps them current.
-    nested_indexes {
-        owner_sums in inodes: OwnerSums,
-    }
-    // The records of the group.
-    tables {
-        pub sessions: StateTable<SessionRecord>,
-        pub answers: StateTable<CachedReply>,
-        pub(crate) replicas: StateTable<AllocatedReplica>,
-        pub chunk_servers: StateTable<ChunkServerRecord>,
-        /// The sessions whose clients cache replies under leases.
-        pub(crate) caching: StateTable<CachingSession>,
-        /// The chunk servers that are draining, in maintenance or retired.
-        pub(crate) server_modes: StateTable<ServerMode>,
-        pub(crate) authority: StateTable<AuthorityRecord>,
-        /// Join tokens, by the hash of their secret.
-        pub tokens: StateTable<TokenRecord>,
-        pub(crate) hosts: StateTable<HostRecord>,
-        pub revoked: StateTable<RevokedPrincipal>,
-        pub(crate) next_number: StateTable<NextNumber>,
-        pub exports: StateTable<ExportRecord>,
-        /// One record, once the leader has drawn keys.
-        pub(crate) access_keys: StateTable<AccessKeys>,
-        pub(crate) backups: StateTable<BackupRecord>,
-        pub(crate) points: StateTable<crate::backup::points::Point>,
-        pub(crate) generation: StateTable<Generation>,
-        pub(crate) settings: StateTable<SettingValue>,
-        pub(crate) classes: StateTable<ClassDefinition>,
-        pub(crate) rebalance: StateTable<Rebalance>,
-        pub(crate) rotation: StateTable<RotationRecord>,
-        pub(crate) invited: StateTable<InvitedPrincipal>,
-        pub(crate) certified: StateTable<CertifiedClient>,
-        pub(crate) brokers: StateTable<BrokerRecord>,
-        pub(crate) data_paths: StateTable<DataPath>,
-        /// One record, unless the state is vacant.
-        pub(crate) membership: StateTable<Membership>,
-        pub(crate) added_groups: StateTable<layout::AddedGroup>,
-        pub(crate) placed_leaders: StateTable<layout::PlacedLeader>,
-        pub(crate) placements: StateTable<Placement>,
-        pub(crate) removals: StateTable<crate::Removal>,
-        pub intents: StateTable<Intent>,
-        pub commit_records: StateTable<CommitRecord>,
-        /// The owners of the slots that have moved. Only the lines of this group's own slots are always current.
-        pub moved_slots: StateTable<Ownership>,
-        /// One record, while slots move out of this group.
-        pub(crate) departure: StateTable<Departure>,
-        /// The last move from each other group.
-        pub(crate) arrivals: StateTable<Arrival>,
-        pub(crate) balancing: StateTable<Balancing>,
-        /// Differences on their way to the totals, in three stages. They may be for any group's directories.
-        pub(crate) unpropagated: StateTable<Unpropagated>,
-        pub(crate) unsent: StateTable<Unsent>,
-        pub(crate) batches: StateTable<Batch>,
-        /// The files whose size is not yet counted under all their names.
-        pub(crate) recounts: StateTable<Recount>,
-        pub(crate) allowances: StateTable<Allowance>,
-        pub(crate) quota_version: StateTable<QuotaVersion>,
-        pub(crate) owner_caps: StateTable<OwnerCap>,
-        pub(crate) owner_quotas_used: StateTable<OwnerQuotasUsed>,
-        pub(crate) federation_parts: StateTable<FederationPart>,
-        pub(crate) volume_windows: StateTable<crate::sessions::VolumeWindow>,
-        pub(crate) tenures: StateTable<Tenure>,
-        pub(crate) delegations: StateTable<Delegation>,
-        pub(crate) ended_tenures: StateTable<crate::delegations::EndedTenure>,
-        /// One record, from the first barrier of a snapshot on.
-        pub(crate) group_numbers: StateTable<undo::Numbers>,
-        pub(crate) early_purge: StateTable<EarlyPurge>,
-        pub(crate) snapshots: StateTable<catalog::SnapshotRecord>,
-        /// One record, once a snapshot was attempted.
-        pub(crate) catalog_numbers: StateTable<catalog::SnapshotNumbers>,
-        pub(crate) schedules: StateTable<crate::snapshots::ScheduleRecord>,
-        pub(crate) ended_requests: StateTable<catalog::EndedRequest>,
-        pub(crate) key_versions: StateTable<crate::keys::KeyRecord>,
-        /// One record, once the cluster has had a key.
-        pub(crate) key_counters: StateTable<crate::keys::KeyCounters>,
-        pub(crate) buckets: StateTable<crate::chunk_servers::buckets::BucketRecord>,
-        pub(crate) chains: StateTable<crate::audit::ChainRecord>,
-    }
-    // Derived from the tables, so neither hashed nor in an image.
-    indexes {
-        /// Pending slices by session.
-        pub(crate) pending_of: Tree<(SessionId, SliceId), ()>,
-        pub recent_files: Recent<FileChange>,
-        pub recent_slices: Recent<SliceChange>,
-        /// Sessions by their nonce.
-        pub(crate) nonces: Tree<Nonce, SessionId>,
-        pub(crate) owners: Owners,
-        pub(crate) federation: DecodedFederation,
-        /// The items of all intents.
-        pub(crate) locked_items: Tree<(Item, IntentId), ()>,
-        /// Intents by the call that created them.
-        pub prepared_calls: Tree<CallId, IntentId>,
-        /// The quotas whose use the current command has changed.
-        pub(crate) charged_quotas: Tree<InodeId, ()>,
-        /// A cache of the nearest *place* at or above a directory: a quota or a border.
-        pub(crate) nearest_places: Tree<InodeId, Option<InodeId>>,
-        /// A cache of how many names of a file with hard links have each nearest place.
-        pub(crate) names_by_place: Tree<(InodeId, Option<InodeId>), u32>,
-        /// A cache of what is below each place.
-        pub(crate) place_use: Tree<InodeId, Amount>,
-        /// Delegated directories by session.
-        pub(crate) delegated_to: Tree<(SessionId, InodeId), ()>,
-        /// Delegated directories by the last id of each of their ranges.
-        pub(crate) reserved_ids: Tree<InodeId, InodeId>,
-        /// The directories of the ended tenures, each with its tenure's key.
-        pub(crate) ended_directories: Tree<(InodeId, (u64, u64)), ()>,
-        /// One value: the budgets of all tenures.
-        pub(crate) budget_sum: Tree<(), Budget>,
-        pub(crate) snapshots_by_root: catalog::SnapshotsByRoot,
-        pub(crate) snapshots_by_name: catalog::SnapshotsByName,
-    }
+// Five layers. The methods of a subject read only its own layer, and those before it.
+subjects! {
+    // The cluster
+    settings: Settings,
+    hosts: Hosts,
+    exports: Exports,
+    keys: Keys,
+    classes: NamedClasses,
+    disks: Disks,
+    audit: Chains,
+    // The group: what it owns, and who is at work in it
+    layout: Layout,
+    moves: Moves,
+    backups: Backups where in_slots,
+    sessions: Sessions,
+    transactions: Transactions,
+    // Files
+    namespace: Namespace where in_slots,
+    data: Data where in_slots,
+    locks: Locks where in_slots,
+    // Ledgers about files
+    quotas: Quotas where in_slots,
+    owner_quotas: OwnerQuotas,
+    undo: Undo where in_slots,
+    trash: Trash where in_slots,
+    last_moves: LastMoves where in_slots,
+    // Protocols
+    delegations: Delegations,
+    volumes: Volumes where in_slots,
+    snapshots: Snapshots,
+}
+
+/// What the rules of one command pass to each other, and to its caller. It is neither hashed nor in an image.
+#[derive(Clone, Default)]
+pub(crate) struct CurrentCommand {
+    /// The leader's wall time. Unlike the stamp, it recovers from a clock that was ahead.
+    pub(crate) time: WallTime,
+    pub(crate) payer: Payer,
+    /// The change must wait for an allowance. `None` between commands.
+    pub(crate) shortage: Option<Shortage>,
+    /// The changes of volumes that it has made or merged.
+    pub(crate) changes: Option<Arc<Vec<(VolumeId, Change)>>>,
+    /// The same for a batch of local changes.
+    pub(crate) batch: Option<Arc<[AppliedChange]>>,
+    /// `None` unless a change feed reads them.
+    pub(crate) deltas: Option<Vec<crate::deltas::Delta>>,
 }
 
 /// The values of a state that are in no table.
@@ -263,6 +125,13 @@ pub struct Scalars {
     pub(crate) clock: ClockHistory,
     pub(crate) next_session: u64,
     pub(crate) next_replica: u64,
+}
+
+impl Scalars {
+    /// The time of the last command, by its leader's clock.
+    pub(crate) fn time(&self) -> WallTime {
+        WallTime(i64::try_from(self.stamp.millis()).unwrap_or(0).saturating_mul(1_000_000))
+    }
 }
 
 impl State {
@@ -284,7 +153,7 @@ impl State {
         let mut state = Self::empty(config, scalars);
         let mut root = Inode::root();
         root.set_retention(config.root_retention);
-        state.inodes.insert(InodeId::ROOT, root);
+        state.namespace.insert_inode(InodeId::ROOT, root);
         state
     }
 
@@ -312,9 +181,23 @@ impl State {
         &self.scalars.clock
     }
 
-    /// The time of the last command, by its leader's clock.
     pub fn time(&self) -> WallTime {
-        WallTime(i64::try_from(self.stamp().millis()).unwrap_or(0).saturating_mul(1_000_000))
+        self.scalars.time()
+    }
+
+    /// The number of records in all slots of this group.
+    pub fn records_count(&self) -> usize {
+        self.slot_summary(None).records
+    }
+
+    /// Estimates the bytes of memory of one slot, in constant time.
+    pub fn slot_memory(&self, slot: Slot) -> u64 {
+        (self.slot_summary(Some(slot)).bytes + self.slot_indexes_bytes(Some(slot))) as u64
+    }
+
+    /// Like [`Self::slot_memory`], for all slots and the staged records.
+    pub fn memory(&self) -> u64 {
+        (self.slot_summary(None).bytes + self.slot_indexes_bytes(None) + self.staged.summary().bytes) as u64
     }
 
     /// The incrementally maintained hash. Equal states have equal hashes, regardless of their history.
@@ -337,34 +220,7 @@ impl State {
 
     /// Without the files that only the trash keeps.
     pub fn inodes_count(&self) -> usize {
-        self.inodes.len().saturating_sub(self.trash_total().files as usize)
-    }
-
-    /// Unlinked inodes that are not collected yet, starting after `after`.
-    pub fn orphans_from(&self, after: Option<InodeId>) -> impl Iterator<Item = InodeId> + '_ {
-        self.orphans.iter_starting(after.as_ref()).map(|(id, _)| *id).filter(move |id| Some(*id) != after)
-    }
-
-    pub fn is_orphan(&self, inode: InodeId) -> bool {
-        self.orphans.get(&inode).is_some()
-    }
-
-    pub fn sessions_count(&self) -> usize {
-        self.sessions.len()
-    }
-
-    /// All sessions, in order.
-    pub fn sessions(&self) -> impl Iterator<Item = SessionId> + '_ {
-        self.sessions.iter().map(|(id, _)| *id)
-    }
-
-    /// Every session that may hold leases, in order.
-    pub fn caching_sessions(&self) -> impl Iterator<Item = SessionId> + '_ {
-        self.caching.iter().map(|(id, _)| *id)
-    }
-
-    pub fn caches(&self, session: SessionId) -> bool {
-        self.caching.get(&session).is_some()
+        self.namespace.inodes().len().saturating_sub(self.trash.total().files as usize)
     }
 
     /// The id of the next session. All lower ones are open or have ended.
@@ -379,44 +235,15 @@ impl State {
         replica
     }
 
-    pub fn has_session(&self, session: SessionId) -> bool {
-        self.sessions.get(&session).is_some()
-    }
-
     pub fn attr(&self, inode: InodeId) -> Option<Attr> {
-        self.inodes.get(&inode).map(|record| self.with_replacements(record.attr(inode)))
-    }
-
-    /// Every inode that is not hidden, by slot and id.
-    pub fn attrs(&self) -> impl Iterator<Item = Attr> + '_ {
-        self.inodes.iter().filter(|(_, record)| !record.is_hidden()).map(|(id, record)| record.attr(*id))
-    }
-
-    /// All directory entries, as (directory, name, inode).
-    pub fn names(&self) -> impl Iterator<Item = (InodeId, &[u8], InodeId)> + '_ {
-        self.entries.iter().map(|(key, entry)| (key.directory, entry.name(), entry.inode()))
-    }
-
-    /// The number of cached replies of all sessions.
-    pub fn answers_count(&self) -> usize {
-        self.answers.len()
+        self.namespace.inodes().get(&inode).map(|record| self.with_replacements(record.attr(inode)))
     }
 
     /// Max cached replies for the current number of sessions.
     pub fn answers_max(&self) -> u64 {
-        self.config.session_window.saturating_mul((self.sessions.len() + self.volume_windows.len()) as u64)
-    }
-
-    /// The inode that a directory entry refers to. It must exist, but this does not panic: crashing every
-    /// replica at every start would make all other files unavailable, too.
-    pub(crate) fn linked_inode(&self, inode: InodeId) -> Result<&Inode, Refusal> {
-        self.inodes.get(&inode).ok_or(Refusal::Stale)
-    }
-
-    /// Looks up a directory by its inode id.
-    pub(crate) fn directory(&self, inode: InodeId) -> Result<InodeWithAcl<'_>, Refusal> {
-        let record = self.inode_with_acl(inode)?;
-        if record.kind == FileKind::Directory { Ok(record) } else { Err(Refusal::NotDirectory) }
+        self.config
+            .session_window
+            .saturating_mul((self.sessions.records().len() + self.sessions.volume_windows().len()) as u64)
     }
 
     /// Finds the entry for a name in a directory, or the key that a new entry would get.
@@ -424,7 +251,9 @@ impl State {
         let bucket = entry::bucket(name.as_bytes(), self.config.name_hash_bits);
         let mut free = *bucket.start();
         let mut from = *bucket.start();
-        while let Some((key, entry)) = self.entries.first_from(&EntryKey { directory, cookie: from }) {
+        while let Some((key, entry)) =
+            self.namespace.entries().first_from(&EntryKey { directory, cookie: from })
+        {
             if key.directory != directory || key.cookie > *bucket.end() {
                 break;
             }
@@ -453,90 +282,31 @@ impl State {
         }
     }
 
-    /// The entries of a directory after a cookie, in the order of their cookies.
-    pub fn entries_after(
-        &self,
-        directory: InodeId,
-        cookie: u64,
-    ) -> impl Iterator<Item = (u64, &EntryRecord)> + '_ {
-        let from = EntryKey { directory, cookie: cookie.saturating_add(1) };
-        self.entries
-            .iter_from(&from)
-            .take_while(move |(key, _)| key.directory == directory && key.cookie > cookie)
-            .map(|(key, entry)| (key.cookie, entry))
-    }
-
-    pub(crate) fn is_empty(&self, directory: InodeId) -> bool {
-        let first = self.entries.first_from(&EntryKey { directory, cookie: 0 });
-        plant!(
-            "control-emptiness-by-listing",
-            first.is_none_or(|(key, _)| key.directory != directory),
-            self.entries_after(directory, 0).next().is_none()
-        )
-    }
-
-    /// The parent of a directory of this state. It may be in another group.
-    pub fn recorded_parent(&self, directory: InodeId) -> Option<InodeId> {
-        self.inodes.get(&directory).filter(|record| record.is_directory()).map(Inode::parent)
-    }
-
     /// The id of the next inode of this kind created in `slot`. [`Self::reserve_id`] reserves it.
     pub fn next_id(&self, region: u8, kind: IdKind, slot: Slot) -> Option<InodeId> {
-        let next = self.counters.get(&slot.get()).map_or(self.config.first_counter, |counter| counter.0);
+        let next =
+            self.namespace.counters().get(&slot.get()).map_or(self.config.first_counter, |counter| counter.0);
         InodeId::new(region, kind, slot, next)
-    }
-
-    /// Reserves an id, so that it is never allocated again.
-    pub(crate) fn reserve_id(&mut self, id: InodeId) {
-        let next = Counter(id.counter() + 1);
-        let before = self.counters.insert(id.birth_slot().get(), next);
-        assert!(before.is_none_or(|before| before.0 <= id.counter()), "ids are allocated in order");
-    }
-
-    /// The key of a session's oldest cached reply.
-    pub(crate) fn oldest_answer(&self, session: SessionId, first: u64) -> Option<AnswerKey> {
-        let (key, _) = self.answers.first_from(&AnswerKey { session, sequence: first })?;
-        (key.session == session).then_some(*key)
     }
 
     /// The number of cached replies and pending slices of a session.
     pub fn records_of(&self, session: SessionId) -> usize {
-        let answers = self.answers.iter_from(&AnswerKey { session, sequence: 0 });
-        answers.take_while(|(key, _)| key.session == session).count() + self.pending_count(session)
+        let answers = self.sessions.answers().iter_from(&AnswerKey { session, sequence: 0 });
+        answers.take_while(|(key, _)| key.session == session).count() + self.data.pending_count(session)
     }
 
     /// Removes an unlinked inode with its symlink target, extended attributes, ACLs, locks and quota.
     pub(crate) fn remove_inode(&mut self, inode: InodeId) {
         if inode.kind() == IdKind::Directory {
-            self.forget_totals(inode);
+            self.quotas.forget_totals(hierarchy!(self), inode);
             if let Some(volume) = inode.volume().filter(|volume| volume.root() == inode) {
                 self.forget_volume(volume);
             }
         }
-        let record = self.inodes.remove(&inode);
-        for kind in record.iter().flat_map(|record| record.acls.kinds()) {
-            self.acls.remove(&(inode, kind));
-        }
-        if record.is_some_and(|record| record.kind == FileKind::Symlink) {
-            self.targets.remove(&inode);
-        }
-        let keys: Vec<XattrKey> = self.xattrs_of(inode).map(|(key, _)| key.clone()).collect();
-        for key in keys {
-            self.xattrs.remove(&key);
-        }
-        self.forget_move(inode);
-        self.forget_locks(inode);
-        self.orphan_limits.remove(&inode);
-    }
-
-    /// The extended attributes of an inode, in the order of their names.
-    pub(crate) fn xattrs_of(&self, inode: InodeId) -> impl Iterator<Item = (&XattrKey, &Xattr)> {
-        let walk = self.xattrs.iter_from(&XattrKey::first(inode));
-        walk.take_while(move |(key, _)| key.inode == inode)
-    }
-
-    pub(crate) fn allocated_replica(&self, server: ServerId) -> Option<(Nonce, ReplicaId)> {
-        self.replicas.get(&server).map(|record| (record.nonce, record.replica))
+        self.namespace.remove_inode(inode);
+        self.last_moves.forget(&self.trash, &self.namespace, inode);
+        self.locks.forget(inode);
+        self.quotas.forget_orphan(inode);
     }
 }
 

@@ -65,7 +65,7 @@ fn a_leader_with_the_old_master_key_stores_the_new_one_before_the_last_step() {
         assert_eq!(testbed.call(1, |handle| async move { handle.propose(kind).await.is_ok() }), Some(true));
     }
     let copy = testbed.call(1, |handle| async move { handle.copy().await }).and_then(Result::ok);
-    assert_eq!(copy.map(|(_, state)| state.rotation_stage()), Some(RotationStage::Dropping));
+    assert_eq!(copy.map(|(_, state)| state.hosts.rotation_stage()), Some(RotationStage::Dropping));
     testbed.crash(1);
 
     let file = Arc::new(KeyFile(Mutex::new(old.0)));

@@ -51,7 +51,7 @@ impl Cluster {
     fn mkdir(&mut self, parent: InodeId, text: &str, target: u64) -> InodeId {
         let op = Op::Mkdir { parent, name: file_name(text), mode: 0o755, umasked: 0, uid: 0, gid: 0 };
         let directory = attr(self.change(op)).inode;
-        let source = (1..=3).find(|group| self.state(*group).owns(directory)).expect("an owner");
+        let source = (1..=3).find(|group| self.state(*group).layout.owns(directory)).expect("an owner");
         if source != target {
             self.move_slot(directory, source, target);
         }
@@ -98,7 +98,7 @@ impl Cluster {
     fn saved(&mut self) -> BTreeSet<InodeId> {
         self.testbed.wait(3);
         let states = [1, 2, 3].map(|group| self.state(group));
-        states.iter().flat_map(State::all_undo_records).map(|(key, ..)| key.inode).collect()
+        states.iter().flat_map(|state| state.undo.all_records()).map(|(key, ..)| key.inode).collect()
     }
 }
 
@@ -160,7 +160,7 @@ fn diffs_and_sweeps_across_groups() -> bool {
     forward == "M. Ma/b/file:0..9 -from -from/x Mlink:0..9 +to +to/x"
         && backward == "M. Ma/b/file +from +from/x Mlink -to -to/x"
         && cluster.saved().is_empty()
-        && (1..=3).all(|group| cluster.state(group).saving_scopes().is_empty())
+        && (1..=3).all(|group| cluster.state(group).undo.saving_scopes().is_empty())
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn a_request_takes_one_snapshot_whenever_the_leader_dies() {
             cluster.testbed.wait(3);
             taken.is_ok()
         });
-        let catalog = cluster.state(1).catalog();
+        let catalog = cluster.state(1).snapshots.catalog();
         all_succeed && catalog.count() == 8 && catalog.decided() == catalog.last()
     });
 }
@@ -213,7 +213,7 @@ fn no_barrier_starts_without_memory_or_without_a_group_but_a_removal_works() {
     let error = cluster.take("/", "cut").expect_err("group 3 has no replica");
     let line = "no snapshot was taken in time: group 3 has no leader that answers; see `mooseng status`";
     assert_eq!(error.to_string(), line);
-    assert_eq!(cluster.state(1).catalog().last(), kept.number);
+    assert_eq!(cluster.state(1).snapshots.catalog().last(), kept.number);
 }
 
 #[test]

@@ -279,6 +279,6 @@ impl Testbed {
     /// Does the server's state show this change?
     pub(crate) fn has(&mut self, server: u64, number: u64) -> bool {
         let copy = self.call(server, |handle| async move { handle.copy().await }).and_then(Result::ok);
-        copy.is_some_and(|(_, state)| state.chunk_server(ServerId(100 + number)).is_some())
+        copy.is_some_and(|(_, state)| state.disks.get(ServerId(100 + number)).is_some())
     }
 }

@@ -238,7 +238,7 @@ fn an_emptied_disk_is_repaired_at_once_and_in_short_steps() {
     let report = cluster.report();
     assert_eq!(report.chunk_servers[1].parts_expected, 0, "all its parts are known to be missing");
     cluster.measure(|cluster| cluster.testbed.wait(15)).unwrap();
-    assert_eq!(cluster.testbed.state_of(1, 1).part_bytes(ServerId(102)), 0);
+    assert_eq!(cluster.testbed.state_of(1, 1).data.part_bytes(ServerId(102)), 0);
 
     cluster.testbed.fault(&Fault::Crash { node: "chunk-103".into(), restart_ms: None });
     let mut count = || cluster.measure(|cluster| cluster.testbed.wait(2));
@@ -254,7 +254,7 @@ fn a_moved_part_is_deleted_when_its_readers_have_had_their_time() {
     });
     cluster.testbed.wait(LOST_AFTER_SECONDS);
     assert_eq!(
-        (cluster.testbed.state_of(1, 1).part_bytes(ServerId(103)), cluster.stored_on(103)),
+        (cluster.testbed.state_of(1, 1).data.part_bytes(ServerId(103)), cluster.stored_on(103)),
         (0, FILE_SLICES.into())
     );
     cluster.testbed.wait(3);

@@ -109,8 +109,9 @@ pub(super) fn is_denial(state: &State, kind: &CommandKind) -> bool {
     let CommandKind::Mutate { session, op: Op::SetAttr { inode: InodeId::UNUSED, .. }, .. } = kind else {
         return false;
     };
-    let is_owner = |server| state.session_owner(*session) == Some(PrincipalId::of(&Principal::chunk(server)));
-    state.server_modes().any(|(server, mode)| mode.is_retired && is_owner(server))
+    let is_owner =
+        |server| state.sessions.owner(*session) == Some(PrincipalId::of(&Principal::chunk(server)));
+    state.disks.modes().any(|(server, mode)| mode.is_retired && is_owner(server))
 }
 
 /// Counts a worker as running until it stops or crashes.

@@ -130,7 +130,7 @@ fn add_metadata_servers(sim: &mut Sim, groups: u16, applied: &Arc<AppliedIndexes
         config.groups = (1..=u64::from(groups)).map(GroupId).collect();
         let applied = applied.clone();
         config.tap.on_apply = Some(Arc::new(move |index, _, _, state, _| {
-            applied[usize::from(state.group() != GroupId::ROOT)].fetch_max(index, Ordering::Relaxed);
+            applied[usize::from(state.layout.group() != GroupId::ROOT)].fetch_max(index, Ordering::Relaxed);
         }));
         let format = FormatConfig {
             cluster: CLUSTER,

@@ -219,7 +219,7 @@ impl<'a> ClusterRun<'a> {
     /// state must be consistent before every step of it.
     fn check_newest_states(&mut self) {
         let checked = self.record.with_queues(|_, states| {
-            let is_new = |state: &&State| self.checked.insert((state.group(), state.applied()));
+            let is_new = |state: &&State| self.checked.insert((state.layout.group(), state.applied()));
             states.values().filter(is_new).try_for_each(check)
         });
         self.record.audits.report(EARLY_STATE, self.sim.now(), checked);

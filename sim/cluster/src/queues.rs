@@ -64,7 +64,7 @@ impl RunRecord {
         if let Some(before) = before {
             lock(&self.queues).on_transition(kind, before, after);
         }
-        self.check_queues(|oracles, states| oracles.on_command(after.group(), kind, states));
+        self.check_queues(|oracles, states| oracles.on_command(after.layout.group(), kind, states));
         let at = self.now();
         self.check_queues(|oracles, states| {
             let command = AppliedCommand { kind, reply, state: after, at, is_calm: !oracles.has_had_fault() };

@@ -193,7 +193,7 @@ impl RunRecord {
     /// file is stale to it.
     pub(super) fn is_denied(&self, number: usize, server: ServerId, reply: &Answered) -> bool {
         let is_retired =
-            lock(&self.states).get(&reply.group).is_some_and(|state| state.server_mode(server).is_retired);
+            lock(&self.states).get(&reply.group).is_some_and(|state| state.disks.mode(server).is_retired);
         let is_executed = self.judge(|judge| {
             let request = judge.history().operations()[number].request;
             judge.log(reply.group).get(reply.index).is_some_and(|entry| entry.request == request)

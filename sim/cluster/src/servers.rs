@@ -343,7 +343,7 @@ async fn restore(env: &Env, directory: &str, index: u64) -> Result<u64, Box<dyn 
 fn final_replica((number, group): (u32, GroupId), view: &GroupView, state: &State) -> Option<FinalReplica> {
     let replica = view.answer.replica?;
     let voter = view.answer.members.voters().contains(&replica);
-    let entries = state.names().map(|(parent, name, inode)| TreeEntry {
+    let entries = state.namespace.names().map(|(parent, name, inode)| TreeEntry {
         parent,
         name: Name::new(Bytes::copy_from_slice(name)).expect("stored names are valid"),
         inode,
@@ -359,7 +359,8 @@ fn final_replica((number, group): (u32, GroupId), view: &GroupView, state: &Stat
         tree: TreeDump {
             inodes: inodes_by_id(state),
             hidden_files: state
-                .inodes
+                .namespace
+                .inodes()
                 .iter()
                 .filter(|(_, inode)| inode.is_hidden())
                 .filter_map(|(id, _)| state.attr(*id))
@@ -367,14 +368,14 @@ fn final_replica((number, group): (u32, GroupId), view: &GroupView, state: &Stat
             entries: entries.collect(),
             extents: state.extents().collect(),
             live: referred_of(state).into_iter().map(|(slice, _)| slice).collect(),
-            hidden: state.hidden_extents().collect(),
+            hidden: state.data.hidden_extents().collect(),
             loans: loans_of(state),
-            pending: state.pending().collect(),
-            garbage: state.garbage().map(|(slice, _)| slice).collect(),
-            sessions: state.sessions().collect(),
-            trash_records: state.trash_total().records,
+            pending: state.data.pending().collect(),
+            garbage: state.data.garbage().map(|(slice, _)| slice).collect(),
+            sessions: state.sessions.ids().collect(),
+            trash_records: state.trash.total().records,
         },
-        slices: state.slices_from(None).collect(),
+        slices: state.data.slices_from(None).collect(),
         referred: referred_of(state),
     })
 }
@@ -384,8 +385,8 @@ fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgra
     let reported = Mutex::new(BTreeMap::<GroupId, u64>::new());
 
     Arc::new(move |index, command, applied, state, extents_before| {
-        control.charge(1 + state.extents_count().abs_diff(extents_before) as u64);
-        let group = state.group();
+        control.charge(1 + state.data.extents_count().abs_diff(extents_before) as u64);
+        let group = state.layout.group();
         if record.has_one_history() && lock(&reported).get(&group) < Some(&index) {
             lock(&reported).insert(group, index);
             upgrades.iter().for_each(|upgrades| upgrades.on_apply(state));
@@ -404,7 +405,8 @@ fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgra
             );
             let (audits, now) = (&record.audits, record.now());
             audits.report(STALE_CACHE, now, audits.caches().on_command(now, group, inodes, is_move));
-            let (intents, commit_records) = (state.intents(), state.commit_records());
+            let (intents, commit_records) =
+                (state.transactions.intents(), state.transactions.commit_records());
             let intents: Vec<_> = intents.map(|(id, _)| id).chain(commit_records.map(|(id, _)| id)).collect();
             record.report_in(group, Fact::Unresolved { intents: &intents });
             let before = lock(&record.states).insert(group, state.clone());
@@ -414,10 +416,10 @@ fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgra
             audits.on_states(now, &Vec::from_iter(lock(&record.states).values()));
             if let CommandKind::ServerMode { .. } = command.kind {
                 let (modes, mut slices): (_, Vec<_>) =
-                    (state.server_modes().collect(), state.slices_from(None).collect());
+                    (state.disks.modes().collect(), state.data.slices_from(None).collect());
                 if group == GroupId::ROOT {
                     slices.extend(
-                        lock(&record.states).values().skip(1).flat_map(|other| other.slices_from(None)),
+                        lock(&record.states).values().skip(1).flat_map(|other| other.data.slices_from(None)),
                     );
                 }
                 record.report_in(group, Fact::ServerModes { modes: &modes, slices: &slices });
@@ -434,7 +436,7 @@ fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgra
 }
 
 fn inodes_by_id(state: &State) -> Vec<Attr> {
-    let mut inodes = Vec::from_iter(state.attrs());
+    let mut inodes = Vec::from_iter(state.namespace.attrs());
     inodes.sort_unstable_by_key(|attr| attr.inode);
     inodes
 }
@@ -442,7 +444,7 @@ fn inodes_by_id(state: &State) -> Vec<Attr> {
 /// Reports each round of repair.
 fn on_repair(node: NodeName, record: Arc<RunRecord>) -> RepairHook {
     Arc::new(move |round| {
-        let group = round.state.group();
+        let group = round.state.layout.group();
         let round = &visits::uncounted(|| PlannedRound::of(round));
         record.audits.on_repair(record.now(), round.first_damaged());
         record.report_in(group, Fact::RepairPlanned { node, round });

@@ -34,7 +34,8 @@ pub(crate) async fn empty_on_demand(env: Env, node: NodeId, handles: Handles, re
         }
         for (_, handle, _) in replicas_on(&handles, node) {
             while let Ok((_, state)) = handle.copy().await {
-                let items = Vec::from_iter(state.trash_until(WallTime(i64::MAX), |_| true).take(ITEMS_MAX));
+                let items =
+                    Vec::from_iter(state.trash.trash_until(WallTime(i64::MAX), |_| true).take(ITEMS_MAX));
                 let reason = PurgeReason::Memory;
                 if items.is_empty()
                     || handle.propose(CommandKind::PurgeTrash { items, reason }).await.is_err()

@@ -78,7 +78,7 @@ impl RealShard {
 
     /// Deletes all orphans, as if no file were open.
     pub(crate) fn collect(&mut self) {
-        let orphans = self.state.orphans_from(None).collect();
+        let orphans = self.state.namespace.orphans_from(None).collect();
         assert_eq!(self.apply(CommandKind::Collect { orphans }), Reply::Done);
     }
 
@@ -103,7 +103,7 @@ impl RealShard {
         tree.extents = self.state.extents().collect();
         tree.live = crate::data::referred_of(&self.state).into_iter().map(|(slice, _)| slice).collect();
         tree.loans = crate::data::loans_of(&self.state);
-        tree.hidden = self.state.hidden_extents().collect();
+        tree.hidden = self.state.data.hidden_extents().collect();
         tree
     }
 }
@@ -396,7 +396,7 @@ fn inline(rng: &mut impl Rng, generator: &OpGenerator, committed: &mut Vec<(Slic
 fn rewrite(rng: &mut impl Rng, generator: &OpGenerator, state: &State) -> Option<Op> {
     let new = *generator.slices.last()?;
     let mut stored =
-        state.slices_from(None).filter(|info| !info.is_inline() && info.slice.slot() == new.slot());
+        state.data.slices_from(None).filter(|info| !info.is_inline() && info.slice.slot() == new.slot());
     let old = stored.find(|info| info.slice != new && rng.chance(100_000))?;
     let mut slice = NewSlice { slice: new, ..old.clone() };
     for (part, server) in slice.parts.iter_mut().zip(1..) {
@@ -541,7 +541,7 @@ fn agree(seed: u64, config: StateConfig) -> [u32; 2] {
     shard.collect();
     let tree = shard.tree();
     assert_eq!(crate::tree::well_formed(&tree), Ok(()), "seed {seed}");
-    let orphans = shard.state.orphans_from(None).count();
+    let orphans = shard.state.namespace.orphans_from(None).count();
     assert_eq!(tree.inodes.len() + orphans, shard.state.inodes_count(), "seed {seed}");
     model.compare(&tree).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
     counts
@@ -599,7 +599,7 @@ fn parts_moved(seed: u64) -> Result<(), String> {
             places[index] = target;
         }
     }
-    let held = shard.state.slice(slice).map(|info| info.parts);
+    let held = shard.state.data.slice(slice).map(|info| info.parts);
     if held.as_ref() == Some(&places) { Ok(()) } else { Err(format!("{places:?}, not {held:?}")) }
 }
 

@@ -45,18 +45,18 @@ impl Oracle for Data {
 
 /// The loans of a state, for a [`TreeDump`].
 pub fn loans_of(state: &State) -> BTreeMap<(SliceId, Slot), u32> {
-    let length = |slice| state.resolve_record(slice).map_or(0, |live| live.plain_length);
-    state.loans().map(|loan| (loan, length(loan.0))).collect()
+    let length = |slice| state.data.resolve_record(slice).map_or(0, |live| live.plain_length);
+    state.data.loans().map(|loan| (loan, length(loan.0))).collect()
 }
 
 /// The referenced bytes of each live slice, under the ID by which extents and loans refer to it.
 pub fn referred_of(state: &State) -> Vec<(SliceId, u32)> {
-    state.referred().map(|(slice, bytes)| (state.first_id(slice), bytes)).collect()
+    state.data.referred().map(|(slice, bytes)| (state.data.first_id(slice), bytes)).collect()
 }
 
 /// The ID of the parts of an extent's slice, which may belong to any group.
 pub fn stored_id(states: &[State], slice: SliceId) -> SliceId {
-    states.iter().map(|state| state.stored_id(slice)).find(|stored| *stored != slice).unwrap_or(slice)
+    states.iter().map(|state| state.data.stored_id(slice)).find(|stored| *stored != slice).unwrap_or(slice)
 }
 
 /// Checks the references between inodes, extents, slices and sessions. Returns the first inconsistency.

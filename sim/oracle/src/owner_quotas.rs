@@ -49,6 +49,7 @@ pub struct AppliedCommand<'a> {
 
 fn recount(state: &State, owner: Owner) -> OwnerUse {
     let owned = state
+        .namespace
         .attrs()
         .filter(|attr| attr.inode.volume().is_none() && Owner::both(attr.uid, attr.gid).contains(&owner));
     sum(owned.map(|attr| OwnerUse { bytes: attr.size.into(), inodes: 1 }))
@@ -59,26 +60,26 @@ fn sum(uses: impl Iterator<Item = OwnerUse>) -> OwnerUse {
 }
 
 fn hard_limits(state: &State, owner: Owner) -> [u128; 2] {
-    let QuotaLimits { bytes, inodes, .. } = state.owner_cap(owner).unwrap_or_default().quota.limits;
+    let QuotaLimits { bytes, inodes, .. } = state.owner_quotas.cap(owner).unwrap_or_default().quota.limits;
     [bytes, inodes].map(|limit| limit.hard.map_or(u128::MAX, u128::from))
 }
 
 impl OwnerQuotas {
     pub fn on_command(&mut self, command: AppliedCommand<'_>, states: &States) -> Judged {
         let Some(root) = states.get(&GroupId::ROOT) else { return Ok(()) };
-        for (owner, _) in root.owner_caps() {
+        for (owner, _) in root.owner_quotas.caps() {
             let uses = states.iter().map(|(group, state)| (*group, recount(state, owner)));
             self.0.entry(owner).or_insert_with(|| Watched { uses: uses.collect(), ..Watched::default() });
         }
         for (&owner, watched) in &mut self.0 {
             let after = recount(command.state, owner);
-            let kept = command.state.owner_use(owner);
+            let kept = command.state.namespace.owner_use(owner);
             OWNER_QUOTAS
                 .require(kept == after, || format!("{owner} has {after:?}, but the sum is {kept:?}"))?;
-            let before = watched.uses.insert(command.state.group(), after).unwrap_or(after);
+            let before = watched.uses.insert(command.state.layout.group(), after).unwrap_or(after);
             watched.judge(owner, command, after.saturating_sub(before))?;
             // While a slot is between two groups, the total is too low.
-            if states.values().all(|state| state.departure().is_none()) {
+            if states.values().all(|state| state.moves.departure(&state.layout).is_none()) {
                 watched.follow(hard_limits(root, owner), command.at);
             } else {
                 watched.full_since = [None; 2];
@@ -106,9 +107,9 @@ impl Watched {
 
     fn judge(&mut self, owner: Owner, command: AppliedCommand<'_>, gain: OwnerUse) -> Judged {
         let AppliedCommand { kind, reply, state, at, is_calm } = command;
-        let group = state.group();
-        let cap = state.owner_cap(owner).unwrap_or_default();
-        let known = cap.elsewhere.saturating_add(state.owner_use(owner)).amounts();
+        let group = state.layout.group();
+        let cap = state.owner_quotas.cap(owner).unwrap_or_default();
+        let known = cap.elsewhere.saturating_add(state.namespace.owner_use(owner)).amounts();
         let limits = hard_limits(state, owner);
         let is_reached = (0..2).any(|resource| known[resource] >= limits[resource]);
         self.warned_at.retain(|(other, _), _| is_reached || *other != group);
@@ -144,12 +145,13 @@ impl Watched {
 /// At rest, each group has the root group's quotas, and knows the use to an eighth of its distance from each limit.
 pub fn check_caps(states: &States) -> Judged {
     let Some(root) = states.get(&GroupId::ROOT) else { return Ok(()) };
-    let quotas = |state: &State| Vec::from_iter(state.owner_caps().map(|(owner, cap)| (owner, cap.quota)));
-    for (group, state) in states.iter().filter(|(_, state)| !state.inodes.is_empty()) {
+    let quotas =
+        |state: &State| Vec::from_iter(state.owner_quotas.caps().map(|(owner, cap)| (owner, cap.quota)));
+    for (group, state) in states.iter().filter(|(_, state)| !state.namespace.inodes().is_empty()) {
         OWNER_QUOTAS.require(quotas(state) == quotas(root), || format!("{group} has {:?}", quotas(state)))?;
-        for (owner, cap) in state.owner_caps() {
+        for (owner, cap) in state.owner_quotas.caps() {
             let total = sum(states.values().map(|state| recount(state, owner))).amounts();
-            let known = cap.elsewhere.saturating_add(state.owner_use(owner)).amounts();
+            let known = cap.elsewhere.saturating_add(state.namespace.owner_use(owner)).amounts();
             let limits = hard_limits(root, owner);
             let is_close =
                 (0..2).all(|at| known[at].abs_diff(total[at]) <= limits[at].abs_diff(total[at]) / 8);

@@ -60,10 +60,10 @@ pub enum Value {
 impl Subject {
     fn committed(&self, state: &State) -> Option<Value> {
         match self {
-            Self::Entry(parent, name) if state.owns(*parent) => {
+            Self::Entry(parent, name) if state.layout.owns(*parent) => {
                 Some(Value::Entry(state.find(*parent, name).ok().map(|(_, inode)| inode)))
             }
-            Self::Mode(inode) if state.owns(*inode) => Some(Value::Mode(state.attr(*inode)?.mode)),
+            Self::Mode(inode) if state.layout.owns(*inode) => Some(Value::Mode(state.attr(*inode)?.mode)),
             _ => None,
         }
     }
@@ -194,7 +194,7 @@ impl QueueOracles {
                     mount,
                     session: *session,
                     group: *group,
-                    tenure: states.get(group).map_or(0, |state| state.tenure(*session)),
+                    tenure: states.get(group).map_or(0, |state| state.delegations.tenure(*session)),
                     number: *number,
                     tick,
                     change: LocalChange::clone(change),
@@ -203,7 +203,7 @@ impl QueueOracles {
                     late: None,
                 });
                 for directory in &prediction.directories {
-                    let holder = states.get(group).and_then(|state| state.holder(*directory));
+                    let holder = states.get(group).and_then(|state| state.delegations.holder(*directory));
                     DELEGATIONS.require(holder == Some(*session), || {
                         format!("{session:?} does not hold {directory:?}, but queues {change:?}")
                     })?;
@@ -266,7 +266,7 @@ impl QueueOracles {
             }
             _ => {
                 for one in self.unapplied.iter_mut().filter(|one| one.group == group) {
-                    one.is_revoked |= state.tenure(one.session) != one.tenure;
+                    one.is_revoked |= state.delegations.tenure(one.session) != one.tenure;
                 }
             }
         }
@@ -284,7 +284,7 @@ impl QueueOracles {
 
     /// `served` has the last index that the leader of each group has applied.
     pub fn on_served(&mut self, served: &BTreeMap<GroupId, u64>) {
-        self.unserved.retain(|one| served.get(&one.after.group()) < Some(&one.after.applied()));
+        self.unserved.retain(|one| served.get(&one.after.layout.group()) < Some(&one.after.applied()));
     }
 
     fn on_batch(&mut self, session: SessionId, state: &State) -> Judged {
@@ -292,8 +292,10 @@ impl QueueOracles {
         let mut expected = BTreeMap::<InodeId, Attr>::new();
         for applied in state.last_batch() {
             let action = &applied.change.action;
-            let head =
-                self.unapplied.iter().position(|one| one.session == session && one.group == state.group());
+            let head = self
+                .unapplied
+                .iter()
+                .position(|one| one.session == session && one.group == state.layout.group());
             let head =
                 head.ok_or_else(|| (PREFIX, format!("the log has a change that is not queued: {action:?}")))?;
             let Unapplied { change, prediction, is_revoked, .. } = self.unapplied.remove(head);
@@ -401,7 +403,7 @@ impl Read {
     /// While a queue changes the subject, its mount sees the last prediction, and all others must wait for its commit.
     /// After the end of its tenure, the others see what is committed, and its own mount must wait.
     fn follow(&mut self, unapplied: &[Unapplied], states: &States) {
-        self.has_met_intent |= states.values().any(|state| state.intents().next().is_some());
+        self.has_met_intent |= states.values().any(|state| state.transactions.intents().next().is_some());
         let queued = unapplied
             .iter()
             .rev()
@@ -448,12 +450,12 @@ fn is_logged_as(queued: &LocalAction, logged: &LocalAction) -> bool {
 
 /// A file in a delegated directory must be in its group, and have all its names there.
 fn check_covered_files(state: &State) -> Judged {
-    if !state.has_delegations() {
+    if !state.delegations.has_any() {
         return Ok(());
     }
     let mut names = BTreeMap::<(InodeId, InodeId), u32>::new();
-    for (parent, _, inode) in state.names() {
-        if inode.kind() == IdKind::File && state.holder(parent).is_some() {
+    for (parent, _, inode) in state.namespace.names() {
+        if inode.kind() == IdKind::File && state.delegations.holder(parent).is_some() {
             *names.entry((parent, inode)).or_default() += 1;
         }
     }

@@ -57,31 +57,32 @@ impl PlannedRound {
     pub fn of(round: &RepairRound<'_>) -> Self {
         let RepairRound { state, registry, now, batch, slices_max, orders } = *round;
         let status = |server| (registry.liveness(server, now), registry.space(server).free);
-        let slices: Vec<SliceInfo> = state.slices_from(None).collect();
+        let slices: Vec<SliceInfo> = state.data.slices_from(None).collect();
         let damaged =
             slices.iter().flat_map(parts).filter(|(part, server)| registry.is_damaged(*part, *server));
         let uncopied = slices.iter().flat_map(parts).map(|(_, server)| server).filter(|server| {
-            state.group() != GroupId::ROOT
-                && state.chunk_server(*server).is_none()
+            state.layout.group() != GroupId::ROOT
+                && state.disks.get(*server).is_none()
                 && registry.liveness(*server, now) != ServerLiveness::Lost
         });
         let uncopied: Vec<_> = uncopied.map(|server| (server, (ServerLiveness::Silent, 0))).collect();
-        let retired = state.server_modes().filter(|(_, mode)| mode.is_retired);
+        let retired = state.disks.modes().filter(|(_, mode)| mode.is_retired);
         let retired = retired.map(|(server, _)| (server, (ServerLiveness::Lost, 0)));
         Self {
             servers: state
-                .chunk_servers()
+                .disks
+                .all()
                 .map(|(server, _)| (server, status(server)))
                 .chain(uncopied)
                 .chain(retired)
                 .collect(),
-            modes: state.server_modes().collect(),
-            racks: state.chunk_servers().map(|(server, record)| (server, record.rack.to_string())).collect(),
-            labels: state.chunk_servers().map(|(server, disk)| (server, (disk.kind, disk.labels))).collect(),
+            modes: state.disks.modes().collect(),
+            racks: state.disks.all().map(|(server, record)| (server, record.rack.to_string())).collect(),
+            labels: state.disks.all().map(|(server, disk)| (server, (disk.kind, disk.labels))).collect(),
             indexes: orders.iter().map(|order| order.index).collect(),
             reasons: orders.iter().map(|order| order.reason).collect(),
-            rebalance: state.running_rebalance(),
-            totals: state.chunk_servers().map(|(server, _)| (server, registry.space(server).total)).collect(),
+            rebalance: state.disks.running_rebalance(),
+            totals: state.disks.all().map(|(server, _)| (server, registry.space(server).total)).collect(),
             damaged: damaged.map(|(part, _)| part).collect(),
             orders: orders.iter().map(|order| (order.slice.slice, order.target)).collect(),
             exceeds_batch: slices.len() > slices_max,

@@ -35,19 +35,20 @@ impl SlotContents {
     /// Scans the whole state, so it does not depend on how a move finds its records.
     pub fn of(state: &State, slots: &BTreeSet<Slot>) -> Self {
         let has = |slot| slots.contains(&slot);
-        let names = state.names().map(|(parent, name, inode)| (parent, name.to_vec(), inode));
+        let names = state.namespace.names().map(|(parent, name, inode)| (parent, name.to_vec(), inode));
         Self {
-            inodes: state.attrs().filter(|attr| has(attr.inode.slot())).collect(),
+            inodes: state.namespace.attrs().filter(|attr| has(attr.inode.slot())).collect(),
             names: names.filter(|(parent, ..)| has(parent.slot())).collect(),
             extents: state.extents().filter(|(file, _)| has(file.slot())).collect(),
             live: state
+                .data
                 .referred()
                 .filter(|(slice, _)| has(slice.slot()))
-                .filter_map(|(slice, _)| state.slice(slice))
+                .filter_map(|(slice, _)| state.data.slice(slice))
                 .collect(),
-            garbage: state.garbage().map(|(slice, _)| slice).filter(|slice| has(slice.slot())).collect(),
-            pending: state.pending().filter(|(slice, _)| has(slice.slot())).collect(),
-            locks: state.locks().filter(|(file, ..)| has(file.slot())).collect(),
+            garbage: state.data.garbage().map(|(slice, _)| slice).filter(|slice| has(slice.slot())).collect(),
+            pending: state.data.pending().filter(|(slice, _)| has(slice.slot())).collect(),
+            locks: state.locks.all().filter(|(file, ..)| has(file.slot())).collect(),
         }
     }
 

@@ -24,7 +24,7 @@ const AGE_MAX: Duration = Duration::from_secs(3_600);
 /// Checks that the keys of a group's slices exist in the root group. That includes the slices of backups.
 pub fn check_keys(root: &State, state: &State, erased: Option<KeyVersion>) -> Result<(), String> {
     let keys = root.class_keys();
-    for (slice, live) in state.live.iter() {
+    for (slice, live) in state.data.live().iter() {
         if let Some(version) = live.format().key
             && Some(version) != erased
             && keys.record(version).is_none()
@@ -37,10 +37,10 @@ pub fn check_keys(root: &State, state: &State, erased: Option<KeyVersion>) -> Re
 
 /// Describes each slice of a group that the workers must still change. `is_aged` says that all clocks were right.
 pub fn unfinished(root: &State, state: &State, is_aged: bool) -> Vec<String> {
-    let classes = root.classes();
+    let classes = root.classes.all();
     let check = |info: &SliceInfo| {
         let definition = classes.definition(info.format.class);
-        let key = root.current_key(definition.and_then(|definition| definition.key.as_ref()));
+        let key = root.keys.current_key(definition.and_then(|definition| definition.key.as_ref()));
         if info.format.key != key {
             return Err(format!("lacks the key version {key:?}"));
         }
@@ -56,11 +56,11 @@ pub fn unfinished(root: &State, state: &State, is_aged: bool) -> Vec<String> {
             .map_or(Ok(()), |definition| check_pool(root, info, check_stage(definition, info, is_aged)?))
     };
     let mut found = Vec::new();
-    for info in state.slices_from(None).filter(|info| !state.is_held(info.slice)) {
+    for info in state.data.slices_from(None).filter(|info| !state.data.is_held(info.slice)) {
         found.extend(check(&info).err().map(|what| format!("{info:?} in {:?} {what}", info.format)));
     }
     for (file, extent) in state.extents() {
-        if let (Some(attr), Some(live)) = (state.attr(file), state.resolve_record(extent.slice))
+        if let (Some(attr), Some(live)) = (state.attr(file), state.data.resolve_record(extent.slice))
             && attr.class.plain().is_none()
             && attr.links > 0
             && !live.is_remote()
@@ -90,7 +90,7 @@ fn check_stage(definition: &ClassDefinition, info: &SliceInfo, is_aged: bool) ->
 
 fn check_pool(root: &State, info: &SliceInfo, stage: Stage) -> Result<(), String> {
     for server in info.parts.iter().flatten() {
-        if root.chunk_server(*server).is_some_and(|disk| !disk.kind.is_in(disk.labels, stage.pool)) {
+        if root.disks.get(*server).is_some_and(|disk| !disk.kind.is_in(disk.labels, stage.pool)) {
             return Err(format!("has a part on {server}, outside the pool of `{stage}`"));
         }
     }

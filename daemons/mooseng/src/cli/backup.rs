@@ -143,7 +143,7 @@ fn check_groups(info: &ImageInfo, states: &[State]) -> Result<(), String> {
 
 /// Fails if the key could not restore this state. Returns the outcome of the verification.
 fn check_master_key(named: Option<&PathBuf>, state: &State) -> Result<&'static str, CliError> {
-    if state.authority().is_none() {
+    if state.hosts.authority().is_none() {
         return Ok("intact");
     }
     let path = named.cloned().unwrap_or_else(master_keys::default_path);

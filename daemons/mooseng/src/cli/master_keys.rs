@@ -87,7 +87,7 @@ pub(super) fn keep_only(path: &Path, key: &MasterKey) -> Result<(), CliError> {
 pub(super) fn open_backup(path: &Path, state: &State) -> Result<CertificateAuthority, CliError> {
     let why =
         "does not open the backup's CA, so it cannot restore it; use a copy from after the backup was taken";
-    Ok(state.open_authority(&X509, &load(path)?).map_err(|_| refusal(path, why))?.0)
+    Ok(state.hosts.open_authority(&X509, &load(path)?).map_err(|_| refusal(path, why))?.0)
 }
 
 /// A damaged line does not make the other keys useless.

@@ -84,7 +84,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         }
         // A restore cannot be repeated, so it follows the steps that may fail.
         missing.map(|missing| missing.issue(&env)).transpose()?;
-        OldCluster::new(cluster, root.generation(), members).save(&data)?;
+        OldCluster::new(cluster, root.backups.generation(), members).save(&data)?;
         let restored = server::restore(&env, &voter, new.states.clone()).await;
         restored.map_err(|error| CliError::Other(format!("{}: {error}", data.display())))?;
         new_store::finish(&data)

@@ -119,12 +119,13 @@ impl Feed {
     /// The cluster has no record of a certificate that was issued offline. The line then has the hash of its name.
     fn principal(&mut self, step: &Step, session: SessionId) -> Option<String> {
         let mut states = [step.group, GroupId::ROOT].into_iter().filter_map(|group| self.logs.state(group));
-        let owner = states.clone().find_map(|state| state.session_owner(session));
+        let owner = states.clone().find_map(|state| state.sessions.owner(session));
         let owner = owner.or_else(|| step.ending.get(&session).copied())?;
         let name = self.principals.entry(owner).or_insert_with(|| {
-            let export =
-                |state: &State| state.exports.get(&owner).map(|record| record.export.principal.clone());
-            let found = states.find_map(|state| export(state).or_else(|| state.principal_with(owner)));
+            let export = |state: &State| {
+                state.exports.records().get(&owner).map(|record| record.export.principal.clone())
+            };
+            let found = states.find_map(|state| export(state).or_else(|| state.hosts.principal_with(owner)));
             let first = || FIRST_OPERATOR.parse().ok().filter(|first| PrincipalId::of(first) == owner);
             found
                 .or_else(first)

@@ -59,8 +59,11 @@ fn bytes_of(entry: &CommittedEntry) -> usize {
 impl Logs {
     pub(super) fn new(states: Vec<State>) -> Self {
         let mut logs = Self::default();
-        let intents = states.iter().flat_map(State::commit_records).map(|(intent, _)| intent);
-        let stands = |intent: &IntentId| states.iter().any(|state| state.intents.get(intent).is_some());
+        let intents =
+            states.iter().flat_map(|state| state.transactions.commit_records()).map(|(intent, _)| intent);
+        let stands = |intent: &IntentId| {
+            states.iter().any(|state| state.transactions.intents_table().get(intent).is_some())
+        };
         logs.committed = intents.filter(stands).collect();
         states.into_iter().for_each(|state| logs.add_group(state));
         logs.add_new_groups();
@@ -69,13 +72,15 @@ impl Logs {
 
     fn add_group(&mut self, mut state: State) {
         state.record_deltas();
-        self.replays.insert(state.group(), GroupReplay::new(state));
+        self.replays.insert(state.layout.group(), GroupReplay::new(state));
     }
 
     fn add_new_groups(&mut self) {
         let Some(root) = self.state(GroupId::ROOT) else { return };
-        let new =
-            root.groups().filter(|group| !self.replays.contains_key(group) && !self.ended.contains(group));
+        let new = root
+            .layout
+            .groups()
+            .filter(|group| !self.replays.contains_key(group) && !self.ended.contains(group));
         for state in Vec::from_iter(new.filter_map(|group| root.first_state(group))) {
             self.add_group(state);
         }
@@ -150,7 +155,7 @@ impl Logs {
     }
 
     fn is_gone(&self, group: GroupId) -> bool {
-        let is_removed = || self.state(GroupId::ROOT).is_some_and(|root| root.is_removed(group));
+        let is_removed = || self.state(GroupId::ROOT).is_some_and(|root| root.layout.is_removed(group));
         !self.replays.contains_key(&group) && (self.ended.contains(&group) || is_removed())
     }
 
@@ -215,7 +220,7 @@ impl Logs {
             }
             // The root group knows the name of the session's owner.
             CommandKind::Groups(GroupCommand::RegisterSession { map_index, .. }) => {
-                state.group() == GroupId::ROOT || self.has_reached(GroupId::ROOT, *map_index)
+                state.layout.group() == GroupId::ROOT || self.has_reached(GroupId::ROOT, *map_index)
             }
             _ => true,
         }
@@ -238,24 +243,25 @@ impl Logs {
             _ => &[],
         };
         let ending =
-            ending.iter().filter_map(|one| Some((*one, replay.state().session_owner(*one)?))).collect();
+            ending.iter().filter_map(|one| Some((*one, replay.state().sessions.owner(*one)?))).collect();
         let applied = replay.apply_decoded(entry, command.as_ref())?;
         let Some((command, applied)) = command.zip(applied) else { return Ok(None) };
         let deltas = replay.take_deltas();
         match &command.kind {
             CommandKind::Mutate { plan: Some(plan), .. } => {
                 let intents = plan.evidence.iter().map(|evidence| evidence.intent);
-                let has_record =
-                    |intent: &IntentId| self.replays[&group].state().commit_records.get(intent).is_some();
+                let has_record = |intent: &IntentId| {
+                    self.replays[&group].state().transactions.commit_records_table().get(intent).is_some()
+                };
                 let stands = |intent: &IntentId| {
-                    self.replays
-                        .get(&intent.group)
-                        .is_some_and(|replay| replay.state().intents.get(intent).is_some())
+                    self.replays.get(&intent.group).is_some_and(|replay| {
+                        replay.state().transactions.intents_table().get(intent).is_some()
+                    })
                 };
                 self.committed.extend(intents.filter(|intent| has_record(intent) && stands(intent)));
             }
             CommandKind::Groups(GroupCommand::Resolve(resolution))
-                if replay.state().intents.get(&resolution.intent).is_none() =>
+                if replay.state().transactions.intents_table().get(&resolution.intent).is_none() =>
             {
                 self.committed.remove(&resolution.intent);
             }

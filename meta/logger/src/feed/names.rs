@@ -37,8 +37,9 @@ impl Names {
     pub(super) fn of(states: &[State]) -> Self {
         let mut names = Self::default();
         for state in states {
-            let state = state.with_names_of(states.iter().flat_map(State::commit_records));
-            for (key, entry) in state.entries.iter() {
+            let state =
+                state.with_names_of(states.iter().flat_map(|state| state.transactions.commit_records()));
+            for (key, entry) in state.namespace.entries().iter() {
                 names.insert(entry.inode(), entry.kind(), (key.directory, entry.name().into()));
             }
         }

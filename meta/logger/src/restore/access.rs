@@ -17,20 +17,22 @@ pub struct Access {
 }
 
 fn valid_exports(root: &State) -> BTreeSet<Principal> {
-    let valid = root.exports.iter().filter(|(_, record)| record.revoked.is_none());
+    let valid = root.exports.records().iter().filter(|(_, record)| record.revoked.is_none());
     valid.map(|(_, record)| record.export.principal.clone()).collect()
 }
 
 impl Access {
     pub(super) fn of(root: &State) -> Self {
-        let revoked = root.revoked.iter().map(|(principal, _)| principal.clone());
+        let revoked = root.hosts.revoked_table().iter().map(|(principal, _)| principal.clone());
         Self { revoked: revoked.collect(), exports: valid_exports(root) }
     }
 
     /// Revokes in an earlier state what was revoked since. The host `own` stays, because it gets the only vote.
     pub fn revoke_again(&self, root: &mut State, own: ServerId, now: WallTime) {
         for principal in &self.revoked {
-            if !root.is_revoked(principal) && root.host_of(principal).is_none_or(|(host, _)| host != own) {
+            if !root.hosts.is_revoked(principal)
+                && root.hosts.host_of(principal).is_none_or(|(host, _)| host != own)
+            {
                 // If it is refused, the leader tries again with the list of a chunk server.
                 let _ = hosts::execute(root, now, &HostCommand::RevokeAgain { principal: principal.clone() });
             }

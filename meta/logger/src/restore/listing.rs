@@ -63,13 +63,13 @@ pub async fn list(env: &Env) -> Result<Listing, RestoreError> {
         let Some(root) = playback.root() else { continue };
         listing.end = listing.end.or(Some(root.time()));
         let access = Arc::new(Access::of(root));
-        held.extend(root.points().map(|(number, point)| ListedPoint {
+        held.extend(root.backups.points().map(|(number, point)| ListedPoint {
             generation,
             number,
             point: point.clone(),
             access: access.clone(),
         }));
-        if root.may_delete_parts() {
+        if root.backups.may_delete_parts() {
             break;
         }
     }

@@ -41,8 +41,8 @@ impl Playback {
     ) -> Result<Self, RestoreError> {
         let states = backup.load(env).await?.into_iter().zip(&backup.info.terms);
         let groups = states
-            .filter(|(state, _)| ends.as_ref().is_none_or(|ends| ends.contains_key(&state.group())))
-            .map(|(state, term)| (state.group(), (GroupReplay::new(state), *term)))
+            .filter(|(state, _)| ends.as_ref().is_none_or(|ends| ends.contains_key(&state.layout.group())))
+            .map(|(state, term)| (state.layout.group(), (GroupReplay::new(state), *term)))
             .collect();
         Ok(Self {
             info: backup.info.clone(),
@@ -115,7 +115,7 @@ impl Playback {
         for (group, entries) in std::mem::take(&mut self.early) {
             let Some(root) = self.root() else { break };
             // The backup is from after its removal, and the archive had not fetched its last entries by then.
-            if root.is_removed(group)
+            if root.layout.is_removed(group)
                 && entries.first().is_some_and(|first| first.index > NEW_GROUP_POSITION + 1)
             {
                 continue;

@@ -44,19 +44,19 @@ impl ListingSchedule {
         let mut due = Vec::from_iter(registry.buckets.listed(now).into_keys());
         due.retain(|bucket| {
             let Some(turn) = self.0.get(bucket) else { return true };
-            let objects = u32::try_from(state.parts_digest(*bucket).parts).unwrap_or(u32::MAX);
+            let objects = u32::try_from(state.data.parts_digest(*bucket).parts).unwrap_or(u32::MAX);
             let has_rested = |each: Duration| {
                 turn.ended.is_some_and(|ended| now.since(ended) >= rest_max.min(REST_MIN + each * objects))
             };
             let is_hurried = || {
                 turn.is_hurried
-                    || turn.gains != state.slot_gains()
+                    || turn.gains != state.layout.slot_gains()
                     || !registry.faulty_slots(*bucket).is_empty()
             };
             has_rested(REST_PER_OBJECT) || (has_rested(HURRIED_REST_PER_OBJECT) && is_hurried())
         });
         self.0.extend(
-            due.iter().map(|bucket| (*bucket, Turn { gains: state.slot_gains(), ..Turn::default() })),
+            due.iter().map(|bucket| (*bucket, Turn { gains: state.layout.slot_gains(), ..Turn::default() })),
         );
         due
     }
@@ -83,13 +83,13 @@ pub fn split_listing(
     let (first, after) = from;
     let unfinished = (!complete).then(|| parts.last().map_or(first, |last| last.part.slice.slot()));
     let is_covered = |slot: &Slot| first <= *slot && unfinished.is_none_or(|last| *slot <= last);
-    let covered = state.slots_with_parts().filter(is_covered);
-    let expected = covered.filter(|slot| state.parts_digest_in(*slot, bucket).parts > 0);
+    let covered = state.data.slots_with_parts().filter(is_covered);
+    let expected = covered.filter(|slot| state.data.parts_digest_in(*slot, bucket).parts > 0);
     let mut slots = BTreeMap::from_iter(expected.map(|slot| (slot, Vec::new())));
     for listed in parts {
         slots.entry(listed.part.slice.slot()).or_default().push(listed);
     }
-    slots.retain(|slot, _| is_covered(slot) && state.owns_slot(*slot));
+    slots.retain(|slot, _| is_covered(slot) && state.layout.owns_slot(*slot));
     let pages = slots.into_iter().map(|(slot, parts)| InventoryPage {
         server: bucket,
         slot,

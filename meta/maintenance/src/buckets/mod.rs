@@ -54,7 +54,7 @@ impl BucketRegistry {
         for report in reports.iter().take(BUCKETS_MAX) {
             let (Ok(label), Some(access)) = (report.label.parse(), report.access.clone()) else { continue };
             let bucket = ServerId::of_bucket(&report.token);
-            if !root.may_serve_bucket(server, label, bucket) {
+            if !root.disks.may_serve_bucket(server, label, bucket) {
                 continue;
             }
             let is_line = |text: &str| text.len() <= TEXT_BYTES_MAX && !text.contains(char::is_control);
@@ -97,11 +97,11 @@ impl BucketRegistry {
     pub fn health(&self, state: &State, now: Instant) -> Vec<BucketHealth> {
         let new = |bucket: ServerId| BucketHealth {
             bucket: bucket.0,
-            objects: state.parts_digest(bucket).parts,
-            bytes: state.part_bytes(bucket),
+            objects: state.data.parts_digest(bucket).parts,
+            bytes: state.data.part_bytes(bucket),
             ..BucketHealth::default()
         };
-        let used = state.servers_with_parts().filter(|server| server.is_bucket());
+        let used = state.data.servers_with_parts().filter(|server| server.is_bucket());
         let mut all = BTreeMap::from_iter(used.map(|bucket| (bucket, new(bucket))));
         for (server, heard) in self.all() {
             let health = all.entry(heard.bucket).or_insert_with(|| new(heard.bucket));
@@ -110,7 +110,7 @@ impl BucketRegistry {
                 health.url.clone_from(&heard.url);
             }
             // An operator may have removed it since its last heartbeat.
-            if now < heard.expires && state.may_serve_bucket(server, heard.label, heard.bucket) {
+            if now < heard.expires && state.disks.may_serve_bucket(server, heard.label, heard.bucket) {
                 let access = Some(heard.access.clone());
                 health.servers.push(BucketServerHealth {
                     server: server.0,

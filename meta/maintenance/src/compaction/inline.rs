@@ -55,11 +55,15 @@ enum Target {
 
 impl Target {
     fn of(state: &State, slice: SliceId) -> Option<Self> {
-        if state.exports.is_empty() {
+        if state.exports.records().is_empty() {
             return Some(Self::AllFiles);
         }
         let file = state.file_of_inline(slice)?;
-        Some(if state.slice_marks.get(&slice).is_some() { Self::Shared(slice) } else { Self::File(file) })
+        Some(if state.data.slice_marks().get(&slice).is_some() {
+            Self::Shared(slice)
+        } else {
+            Self::File(file)
+        })
     }
 }
 
@@ -92,7 +96,7 @@ impl InlinePlanner {
         while self.samples.get(1).is_some_and(|(time, _)| now >= *time + age) {
             self.samples.pop_front();
         }
-        if state.inline_memory() > config.inline_bytes_urgent {
+        if state.data.inline_memory() > config.inline_bytes_urgent {
             return Some(state.applied());
         }
         self.samples.front().filter(|(time, _)| now >= *time + age).map(|(_, index)| *index)
@@ -110,21 +114,21 @@ impl InlinePlanner {
         let committed_max = self.committed_max(config, state, now)?;
         let after = self.after;
         // A new leader learns the definitions soon.
-        let is_urgent = state.inline_memory() > config.inline_bytes_urgent;
+        let is_urgent = state.data.inline_memory() > config.inline_bytes_urgent;
         let must_stay = |format: SliceFormat| {
             rules.is_erased(format) || (!is_urgent && rules.target(format.class, 0).is_none())
         };
         // The worker may still have pending slices of failed jobs.
         let targets_max = (state.config().pending_max / 4).clamp(1, TARGETS_MAX) as usize;
-        let rest = state.inline_from(after).filter(|(slice, _)| Some(*slice) > after);
-        let before = state.inline_from(None).take_while(|(slice, _)| Some(*slice) <= after);
+        let rest = state.data.inline_from(after).filter(|(slice, _)| Some(*slice) > after);
+        let before = state.data.inline_from(None).take_while(|(slice, _)| Some(*slice) <= after);
         let mut scope = None::<JobScope>;
         let mut targets = BTreeMap::<Target, Vec<SliceInfo>>::new();
         let mut taken = Vec::new();
         let (mut bytes, mut extents) = (0, 0);
         for (slice, committed) in rest.chain(before).take(config.scan_max) {
             self.after = Some(slice);
-            let Some(live) = state.live.get(&slice) else { continue };
+            let Some(live) = state.data.live().get(&slice) else { continue };
             let format = live.format();
             let has_failed = self.failed.get(&format.class).is_some_and(|until| now < *until);
             if committed > committed_max || has_failed || must_stay(format) || is_assigned(slice) {
@@ -148,7 +152,7 @@ impl InlinePlanner {
             if is_full && !taken.is_empty() {
                 break;
             }
-            targets.entry(target).or_default().extend(state.slice(slice));
+            targets.entry(target).or_default().extend(state.data.slice(slice));
             taken.push(slice);
             if taken.len() == config.extents_max {
                 break;

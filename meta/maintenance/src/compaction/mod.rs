@@ -102,7 +102,7 @@ impl Default for CompactionConfig {
 impl CompactionConfig {
     /// Do the slot's files refer to some of the slice, but so little that it is worth copying?
     fn is_sparse(&self, state: &State, slot: Slot, slice: SliceId) -> bool {
-        let used = state.slice_use(InodeId::unused_in(slot), slice);
+        let used = state.data.slice_use(InodeId::unused_in(slot), slice);
         used.is_some_and(|used| used.referred > 0 && is_mostly_dead(used, self.live_permille))
     }
 
@@ -305,7 +305,7 @@ impl Planner {
     }
 
     fn extent_job(&mut self, state: &State, now: Instant, wall: WallTime) -> Option<CompactionJob> {
-        let Usage { stored, dead, .. } = state.usage();
+        let Usage { stored, dead, .. } = state.data.usage();
         if dead > self.dead_before + stored / RESCAN_DIVISOR {
             self.next_scan = self.next_scan.min(now);
         }
@@ -391,9 +391,9 @@ impl Planner {
         let class = state.storage_attr(inode)?.class;
         extents.sort_unstable_by_key(|extent| extent.offset);
         let slices: BTreeSet<SliceId> = extents.iter().map(|extent| extent.slice).collect();
-        let sources = slices.iter().filter_map(|slice| state.slice_use(inode, *slice));
-        let target = self.rules.compaction_target(class, sources, state.chunk_servers.len())?;
-        let slices = slices.into_iter().filter_map(|slice| state.resolve_slice(slice)).collect();
+        let sources = slices.iter().filter_map(|slice| state.data.slice_use(inode, *slice));
+        let target = self.rules.compaction_target(class, sources, state.disks.chunk_servers().len())?;
+        let slices = slices.into_iter().filter_map(|slice| state.data.resolve_slice(slice)).collect();
         Some(CompactionJob { number: 0, inode, target, rewrites: false, extents, slices, splits: Vec::new() })
     }
 
@@ -441,8 +441,10 @@ impl Planner {
 
     fn begin_scan(&mut self, state: &State, now: Instant) {
         self.scope = std::mem::take(&mut self.next_scope);
-        let has_grown =
-            self.servers_needed.take_if(|needed| usize::from(*needed) <= state.chunk_servers.len()).is_some();
+        let has_grown = self
+            .servers_needed
+            .take_if(|needed| usize::from(*needed) <= state.disks.chunk_servers().len())
+            .is_some();
         self.scope.has_all |= self.is_thorough || has_grown;
         if now >= self.unquiet_due || self.is_urgent(state) {
             self.scope.add_files_of(std::mem::take(&mut self.unquiet));
@@ -464,7 +466,7 @@ impl Planner {
 
     fn policy_for(&mut self, state: &State, attr: &Attr, wall: WallTime) -> FilePolicy {
         let parts = self.rules.target(attr.class, 0).map_or(0, |target| target.format.redundancy.parts());
-        let enough = state.chunk_servers.len() >= usize::from(parts);
+        let enough = state.disks.chunk_servers().len() >= usize::from(parts);
         let quiet = i64::try_from(self.config.quiet_min.as_nanos()).unwrap_or(i64::MAX);
         let is_quiet = attr.ctime.0 < wall.0.saturating_sub(quiet);
         if !enough {
@@ -506,7 +508,7 @@ impl Planner {
         let slice = extent.slice;
         if let Some(extents) = self.found.get_mut(&slice) {
             extents.push(extent);
-        } else if let Some(live) = state.slice_use(self.inode, slice)
+        } else if let Some(live) = state.data.slice_use(self.inode, slice)
             && self.is_worth_copying(live)
             && self.too_full.is_none_or(|limit| (fill_permille(live), slice) < limit)
         {
@@ -539,7 +541,7 @@ impl Planner {
 
     /// Not if its key is destroyed, or its bucket has an outage.
     fn can_read(&self, state: &State, slice: SliceId) -> bool {
-        match state.resolve_record(slice) {
+        match state.data.resolve_record(slice) {
             Some(live) => !self.rewrites.is_in_silent_bucket(live) && !self.rules.is_erased(live.format()),
             None => !self.erased.contains(&slice),
         }

@@ -42,7 +42,7 @@ impl ReadHistory {
     }
 
     fn renewal(&mut self, state: &State, classes: &Classes, slice: SliceId, now: u32) -> Option<SliceTime> {
-        let live = state.rewritable(state.stored_id(slice))?;
+        let live = state.data.rewritable(state.data.stored_id(slice))?;
         let definition =
             classes.definition(live.format().class).filter(|class| class.since == Since::Read)?;
         let start_of = |stage: usize| Some(definition.stages.get(stage)?.after.as_secs() as u32);

@@ -131,7 +131,7 @@ fn full_stages(
             && format.redundancy.strict()
             && !registry.pool_has_space(state, pool, format.redundancy.parts(), now)
     };
-    let used = state.format_totals().map(|(format, _)| (format.class, format.stage));
+    let used = state.data.format_totals().map(|(format, _)| (format.class, format.stage));
     used.filter(|(class, stage)| rules.target(*class, *stage).is_some_and(is_full)).collect()
 }
 
@@ -171,8 +171,10 @@ impl Planner {
     ) -> RewriteReport {
         let Self { rewrites, rules, config, .. } = self;
         rules.full_stages = full_stages(rules, state, registry, now);
-        let totals =
-            state.format_totals().filter(|(format, total)| total.slices > 0 && rules.may_be_due(*format));
+        let totals = state
+            .data
+            .format_totals()
+            .filter(|(format, total)| total.slices > 0 && rules.may_be_due(*format));
         let totals = BTreeMap::from_iter(totals);
         rewrites.backlogs.retain(|format, _| totals.contains_key(format));
         let mut report = RewriteReport::default();
@@ -181,7 +183,7 @@ impl Planner {
             true => !buckets.contains_key(server),
             false => registry.liveness(*server, now) != ServerLiveness::Alive,
         };
-        let silent = state.servers_with_parts().filter(is_silent).collect();
+        let silent = state.data.servers_with_parts().filter(is_silent).collect();
         rewrites.obstacles = Obstacles { is_repairing, silent, ..Obstacles::default() };
         let pause = stage_pause(&rules.classes).unwrap_or(PAUSE_MAX).min(config.pause);
         let slices_max = config.scan_max.div_ceil(totals.len().max(1));
@@ -191,7 +193,7 @@ impl Planner {
             }
             let backlog = rewrites.backlogs.entry(format).or_default();
             if now >= backlog.count_at {
-                let mut slices = state.slices_of_format(format, backlog.count_from);
+                let mut slices = state.data.slices_of_format(format, backlog.count_from);
                 backlog.count(slices.by_ref().take(slices_max), rules, &rewrites.obstacles);
                 backlog.count_from = slices.next().map(|(slice, _)| slice);
                 if backlog.count_from.is_none() {
@@ -263,7 +265,7 @@ impl Rewrites {
     pub(super) fn check_results(&mut self, state: &State, now: Instant) {
         for (RewriteSource { format, bytes }, slices) in std::mem::take(&mut self.ended) {
             let Some(backlog) = self.backlogs.get_mut(&format) else { continue };
-            if slices.iter().all(|slice| state.rewritable(*slice).is_some()) {
+            if slices.iter().all(|slice| state.data.rewritable(*slice).is_some()) {
                 backlog.retry_at = Some(if backlog.retry_at.is_some() { now + BACKOFF } else { now });
                 backlog.failing_since.get_or_insert(now);
                 continue;
@@ -295,7 +297,9 @@ impl Rewrites {
         let mut slices = Vec::<SliceInfo>::new();
         let mut scope = None;
         let mut bytes = 0_u32;
-        for (visited, (slice, live)) in state.slices_of_format(format, backlog.jobs_from.take()).enumerate() {
+        for (visited, (slice, live)) in
+            state.data.slices_of_format(format, backlog.jobs_from.take()).enumerate()
+        {
             let target = rules.due_target(live).filter(|target| self.obstacles.permit(live, target));
             let wanted = target.map(|target| (slice.slot(), target));
             let is_other = scope.is_some() && wanted.is_some() && scope != wanted;
@@ -307,10 +311,10 @@ impl Rewrites {
                 backlog.jobs_from = Some(slice);
                 break;
             }
-            if wanted.is_some() && !is_assigned(slice) && !is_assigned(state.first_id(slice)) {
+            if wanted.is_some() && !is_assigned(slice) && !is_assigned(state.data.first_id(slice)) {
                 scope = wanted;
                 bytes = live.plain_length.saturating_add(bytes);
-                slices.extend(state.slice(slice));
+                slices.extend(state.data.slice(slice));
             }
         }
         let (slot, target) = scope?;

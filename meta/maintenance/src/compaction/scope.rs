@@ -28,7 +28,7 @@ impl Scope {
         seen: &mut Option<u64>,
         is_sparse: impl Fn(Slot, SliceId) -> bool,
     ) {
-        let changes = state.recent_files.read(seen);
+        let changes = state.data.recent_files().read(seen);
         self.has_all |= changes.is_none();
         for change in changes.into_iter().flatten() {
             match change {

@@ -42,7 +42,9 @@ impl Files {
     fn new(files: u64) -> Self {
         let mut state = State::new(StateConfig::default());
         for counter in 1..=files {
-            state.inodes.insert(file(counter), mooseng_meta_state::Inode::file(0o644, 0, 0, WRITTEN));
+            state
+                .namespace
+                .insert_inode(file(counter), mooseng_meta_state::Inode::file(0o644, 0, 0, WRITTEN));
         }
         Self { state, slices: 0 }
     }
@@ -55,7 +57,7 @@ impl Files {
         let info = SliceInfo::stored(slice, class.parse().unwrap(), length, Vec::new());
         self.state.make_live(&SliceInfo { inline: vec![7; length as usize].into(), ..info });
         self.state.insert_extent(inode, &extent(slice, self.slices * 1_000, length, 0));
-        self.state.release(slice);
+        self.state.data.release(&self.state.backups, slice);
         slice
     }
 
@@ -68,7 +70,7 @@ impl Files {
         for (offset, length, slice_offset) in live {
             self.state.insert_extent(inode, &extent(slice, *offset, *length, *slice_offset));
         }
-        self.state.release(slice);
+        self.state.data.release(&self.state.backups, slice);
         slice
     }
 }
@@ -229,7 +231,7 @@ fn slices_follow_the_storage_class_of_their_file_when_there_are_enough_servers()
     let mut files = Files::new(2);
     let slice = files.slice(file(1), 100, &[(0, 100, 0)]);
     files.slice(file(2), 100, &[(0, 100, 0)]);
-    files.state.inodes.change(&file(1), |record| record.set_class("copies=3".parse().unwrap()));
+    files.state.namespace.change_inode(&file(1), |record| record.set_class("copies=3".parse().unwrap()));
     assert_eq!(all(&mut Planner::new(SMALL), &files.state, at_second(1)), []);
     for server in 1..=3 {
         let record = mooseng_meta_state::ChunkServerRecord {
@@ -237,7 +239,7 @@ fn slices_follow_the_storage_class_of_their_file_when_there_are_enough_servers()
             rack: "".into(),
             ..Default::default()
         };
-        files.state.chunk_servers.insert(ServerId(server), record);
+        files.state.disks.register(ServerId(server), record);
     }
     let expected = [(file(1), vec![extent(slice, 0, 100, 0)])];
     assert_eq!(all(&mut Planner::new(SMALL), &files.state, at_second(1)), expected);
@@ -305,7 +307,7 @@ fn an_unchanged_file_is_visited_again_when_it_is_idle_or_servers_join() {
     let mut files = Files::new(2);
     (0..4).for_each(|number| _ = files.slice(file(1), 10, &[(number * 10, 10, 0)]));
     files.slice(file(2), 100, &[(0, 100, 0)]);
-    files.state.inodes.change(&file(2), |record| record.set_class("copies=3".parse().unwrap()));
+    files.state.namespace.change_inode(&file(2), |record| record.set_class("copies=3".parse().unwrap()));
     let mut planner = idle_planner(&files);
     let later = WallTime(WRITTEN.0 + 601_000_000_000);
     let mut next = |files: &Files| planner.next(&files.state, at_second(602), later).map(|job| job.inode);
@@ -316,7 +318,7 @@ fn an_unchanged_file_is_visited_again_when_it_is_idle_or_servers_join() {
             rack: "".into(),
             ..Default::default()
         };
-        files.state.chunk_servers.insert(ServerId(server), record);
+        files.state.disks.register(ServerId(server), record);
     }
     assert_eq!(next(&files), Some(file(2)));
 }
@@ -436,7 +438,7 @@ fn a_demand_that_keeps_failing_leaves_every_third_job_to_other_work() {
     let mut files = Files::new(3);
     let copied = extent(files.slice(file(1), 100, &[(0, 100, 0)]), 0, 10, 0);
     files.state.insert_extent(file(2), &copied);
-    files.state.mark_copied(file(1), file(2), &[copied]);
+    files.state.data.mark_copied(file(1), file(2), &[copied]);
     files.slice(file(3), 100, &[(0, 10, 0)]);
     let mut planner = Planner::new(SMALL);
     let served = [1, 2, 3, 4, 5, 6].map(|seconds| {

@@ -65,21 +65,21 @@ pub struct HealthView {
 impl HealthView {
     /// Returns `None` while a new leader waits for a first heartbeat. It cannot judge that server's parts yet.
     pub fn new(state: &State, registry: Registry, now: Instant) -> Option<Self> {
-        if !state.servers_with_parts().all(|server| registry.knows(server)) {
+        if !state.data.servers_with_parts().all(|server| registry.knows(server)) {
             return None;
         }
         let known = |(server, _)| Some((server, registry.known_liveness(server, now)?));
-        let mut servers: BTreeMap<_, _> = state.chunk_servers().map(known).collect::<Option<_>>()?;
+        let mut servers: BTreeMap<_, _> = state.disks.all().map(known).collect::<Option<_>>()?;
         let mut away = BTreeSet::new();
         for (server, liveness) in &mut servers {
-            let shown = liveness.during(state.server_mode(*server));
+            let shown = liveness.during(state.disks.mode(*server));
             away.extend((std::mem::replace(liveness, shown) != shown).then_some(*server));
         }
         let alive = servers.values().filter(|liveness| **liveness == ServerLiveness::Alive).count();
-        let buckets = state.servers_with_parts().filter(|server| server.is_bucket());
+        let buckets = state.data.servers_with_parts().filter(|server| server.is_bucket());
         servers.extend(buckets.map(|bucket| (bucket, ServerLiveness::Alive)));
         let drains = DrainCounter::new(state, &registry, now);
-        let domains = FailureDomains::new(state.chunk_servers().map(|(server, record)| ServerPlace {
+        let domains = FailureDomains::new(state.disks.all().map(|(server, record)| ServerPlace {
             server,
             disk: registry.space(server).disk,
             address: &record.address,
@@ -253,14 +253,14 @@ impl HealthPass {
 
     /// Adds the slices that the pass has not visited, from the state's totals.
     fn finish(mut self, state: &State) -> Self {
-        self.counts.live += state.objects_total().slices;
-        for (class, total) in state.class_totals() {
+        self.counts.live += state.data.objects_total().slices;
+        for (class, total) in state.data.class_totals() {
             self.counts.live += total.slices;
             self.kinds.add_rest_as_complete(class, total);
         }
-        for server in state.servers_with_parts() {
+        for server in state.data.servers_with_parts() {
             let damaged = self.damaged.get(&server).copied().unwrap_or(0);
-            self.parts.insert(server, state.parts_digest(server).parts.saturating_sub(damaged));
+            self.parts.insert(server, state.data.parts_digest(server).parts.saturating_sub(damaged));
         }
         self
     }
@@ -283,7 +283,7 @@ pub struct HealthCounter {
 impl HealthCounter {
     /// Counts up to `slices_max` more slices. Returns the last complete pass, if it is still valid.
     pub fn advance(&mut self, state: &State, view: &HealthView, slices_max: usize) -> Option<HealthPass> {
-        let slots = (state.owned_slots().count(), state.slot_gains());
+        let slots = (state.owned_slots().count(), state.layout.slot_gains());
         if self.term != view.registry.term()
             || self.servers != view.servers
             || self.drains != view.drains.drains
@@ -296,7 +296,7 @@ impl HealthCounter {
         let mut pass = pass.unwrap_or(HealthPass { begun: view.now, ..HealthPass::default() });
         let suspects = suspects(state, &view.registry, from, |server| view.is_suspect(server));
         let batch = Batch::new(state, suspects, slices_max);
-        batch.slices.iter().for_each(|info| pass.add(view, info, state.is_held(info.slice)));
+        batch.slices.iter().for_each(|info| pass.add(view, info, state.data.is_held(info.slice)));
         match batch.next {
             Some(next) => self.current = Some((pass, next)),
             None => self.complete = Some(pass.finish(state)),
@@ -304,9 +304,10 @@ impl HealthCounter {
         let mut pass = self.complete.clone()?;
         // A part may have arrived behind the pass, or after it. Its server is not drained then.
         for &server in self.drains.keys() {
-            let parts = state.parts_digest(server).parts;
+            let parts = state.data.parts_digest(server).parts;
             if parts > 0 {
-                let late = DrainCounts { parts, bytes: state.part_bytes(server), ..DrainCounts::default() };
+                let late =
+                    DrainCounts { parts, bytes: state.data.part_bytes(server), ..DrainCounts::default() };
                 pass.drains.entry(server).or_insert(late);
             }
         }

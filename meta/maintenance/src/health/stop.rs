@@ -73,6 +73,6 @@ impl StopCheck {
         usable().filter(|server| !self.down.contains(server)).count() < needed
             && usable().count() >= needed
             && usable().any(|server| self.stopping.contains(&server))
-            && self.state.is_held(info.slice) == self.of_backups
+            && self.state.data.is_held(info.slice) == self.of_backups
     }
 }

@@ -116,7 +116,7 @@ fn counts_from_before_a_failure_or_an_election_are_never_returned() {
 fn a_server_that_gets_a_part_behind_the_count_is_not_drained() {
     let mut cluster = Cluster::new();
     let mut counter = HealthCounter::default();
-    cluster.state.set_server_mode(ServerId(1), ServerMode { drain: Drain::KeepSpread, ..Default::default() });
+    cluster.state.disks.set_mode(ServerId(1), ServerMode { drain: Drain::KeepSpread, ..Default::default() });
     (2..=3).for_each(|slice| _ = cluster.slice(slice, "copies=3", &[2, 3, 0]));
     assert_eq!(advance(&mut counter, &cluster, 1), None);
     cluster.slice(1, "copies=2", &[1, 2]);
@@ -255,8 +255,12 @@ fn thousands_of_inodes_in_another_group_take_a_few_calls() {
     let mut calls = 0;
     let mut next = Some(TreePosition::default());
     while let Some(from) = next {
-        let found =
-            find_files(if source.owns(from.inode()) { &source } else { &target }, |_| true, &from, 20_000);
+        let found = find_files(
+            if source.layout.owns(from.inode()) { &source } else { &target },
+            |_| true,
+            &from,
+            20_000,
+        );
         paths.extend(found.paths);
         next = found.next;
         calls += 1;
@@ -280,7 +284,7 @@ fn the_walk_finds_the_copies_of_a_slice_in_other_groups() {
         let mut paths = Vec::new();
         let mut next = Some(TreePosition::default());
         while let Some(from) = next {
-            let state = if lender.owns(from.inode()) { &lender } else { &borrower };
+            let state = if lender.layout.owns(from.inode()) { &lender } else { &borrower };
             let found = find_files(state, |info| info.slice == wanted.slice, &from, steps_max);
             paths.extend(found.paths);
             next = found.next;

@@ -45,11 +45,12 @@ impl ToleranceTracker {
         let entries = self.sets.len();
         self.placements.read_changes(state).iter().for_each(|info| self.insert(state, info));
         let pruned_max = (self.sets.len() - entries) * PRUNED_SLICES_PER_ENTRY;
-        self.sets.prune(&mut self.pruned, pruned_max, |_, slice| state.live.get(&slice).is_none());
+        self.sets.prune(&mut self.pruned, pruned_max, |_, slice| state.data.live().get(&slice).is_none());
         self.placements.continue_sweep(state, slices_max).iter().for_each(|info| self.insert(state, info));
         for key in Vec::from_iter(self.sets.set_keys()) {
-            let is_stale =
-                |slice: &SliceId| state.slice(*slice).and_then(|info| self.key(state, &info)) != Some(key);
+            let is_stale = |slice: &SliceId| {
+                state.data.slice(*slice).and_then(|info| self.key(state, &info)) != Some(key)
+            };
             for slice in Vec::from_iter(self.sets.slices(key, None).take(slices_max).take_while(is_stale)) {
                 self.sets.set_slice(key, slice, false);
             }
@@ -64,7 +65,7 @@ impl ToleranceTracker {
 
     /// `None` if no file has the slice here, or if it lacks a part and so is a suspect.
     fn key(&self, state: &State, info: &SliceInfo) -> Option<Key> {
-        if state.is_held(info.slice) || state.is_remote(info.slice) {
+        if state.data.is_held(info.slice) || state.is_remote(info.slice) {
             return None;
         }
         Some((info.class.to_raw(), self.domains.of_complete(info.class, &info.parts)?))

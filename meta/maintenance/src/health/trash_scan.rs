@@ -28,10 +28,10 @@ impl TrashScan {
                 continue;
             };
             self.offset = Some(extent.end());
-            let slice = state.stored_id(extent.slice);
+            let slice = state.data.stored_id(extent.slice);
             if slice.slot() == self.file.slot()
-                && let Some(live) = state.live.get(&slice).filter(|live| !live.is_remote())
-                && state.slice(slice).is_some_and(|info| wanted(&info))
+                && let Some(live) = state.data.live().get(&slice).filter(|live| !live.is_remote())
+                && state.data.slice(slice).is_some_and(|info| wanted(&info))
             {
                 let others = self.others.entry(slice).or_insert(live.extents);
                 *others = others.saturating_sub(1);

@@ -120,7 +120,7 @@ pub fn find_files(
         let Visit { inode, cursor, .. } = walk.nodes[index].visit;
         if cursor.is_some() && walk.may_go_on() {
             match inode.kind() {
-                IdKind::Directory if state.owns(inode) => walk.list(index),
+                IdKind::Directory if state.layout.owns(inode) => walk.list(index),
                 IdKind::Directory => {}
                 IdKind::File => walk.search(index, index + 1 == from.0.len()),
             }
@@ -185,7 +185,7 @@ impl TreeWalk<'_> {
                 self.nodes[at];
             let state = self.state;
             let Some((cookie, entry)) =
-                cursor.and_then(|cookie| state.entries_after(directory, cookie).next())
+                cursor.and_then(|cookie| state.namespace.entries_after(directory, cookie).next())
             else {
                 self.finish(at);
                 let (Some(parent), false) = (parent, at == top) else { return };
@@ -200,7 +200,7 @@ impl TreeWalk<'_> {
                 && let Ok(name) = Name::new(entry.name().to_vec())
             {
                 self.push(Visit::new(entry.inode(), Some((at as u32, name))));
-                match state.owns(entry.inode()) {
+                match state.layout.owns(entry.inode()) {
                     true if is_directory => at = self.nodes.len() - 1,
                     true => self.search(self.nodes.len() - 1, false),
                     false => {}
@@ -214,19 +214,21 @@ impl TreeWalk<'_> {
         let state = self.state;
         let wanted = self.wanted;
         let is_wanted = |slice| {
-            !state.is_remote(slice) && state.slice(state.stored_id(slice)).is_some_and(|info| wanted(&info))
+            !state.is_remote(slice)
+                && state.data.slice(state.data.stored_id(slice)).is_some_and(|info| wanted(&info))
         };
         let Visit { inode, cursor, borrowed, .. } = &mut self.nodes[index].visit;
         self.borrowed -= borrowed.len();
-        let mut is_found = borrowed.extract_if(.., |slice| state.owns_slot(slice.slot())).any(is_wanted);
-        if state.owns(*inode) && (is_last || self.borrowed < BORROWED_MAX) {
+        let mut is_found =
+            borrowed.extract_if(.., |slice| state.layout.owns_slot(slice.slot())).any(is_wanted);
+        if state.layout.owns(*inode) && (is_last || self.borrowed < BORROWED_MAX) {
             for extent in state.extents_in(*inode, cursor.replace(FILE_END).unwrap_or(0), FILE_END) {
                 if is_found || borrowed.len() >= limit!(VISIT_BORROWED_MAX, 1) {
                     *cursor = Some(extent.offset);
                     break;
                 }
                 self.steps_left = self.steps_left.saturating_sub(1);
-                if state.owns_slot(extent.slice.slot()) {
+                if state.layout.owns_slot(extent.slice.slot()) {
                     is_found = is_wanted(extent.slice);
                 } else {
                     borrowed.insert(extent.slice);

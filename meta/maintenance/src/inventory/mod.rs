@@ -63,10 +63,11 @@ pub fn differing_slots(
     server: ServerId,
     stored: &BTreeMap<Slot, PartsDigest>,
 ) -> BTreeSet<Slot> {
-    let mut slots = BTreeSet::from_iter(stored.keys().copied().filter(|slot| state.owns_slot(*slot)));
-    plant!("emptied-slot-not-compared", slots.extend(state.slots_with_parts()), ());
-    slots
-        .retain(|slot| stored.get(slot).copied().unwrap_or_default() != state.parts_digest_in(*slot, server));
+    let mut slots = BTreeSet::from_iter(stored.keys().copied().filter(|slot| state.layout.owns_slot(*slot)));
+    plant!("emptied-slot-not-compared", slots.extend(state.data.slots_with_parts()), ());
+    slots.retain(|slot| {
+        stored.get(slot).copied().unwrap_or_default() != state.data.parts_digest_in(*slot, server)
+    });
     slots
 }
 
@@ -89,7 +90,7 @@ pub fn compare(state: &State, page: &InventoryPage, slices_max: usize) -> Findin
     }
     let from = page.after.map_or(SliceId::first_in(page.slot), |after| after.slice);
     let page_end = if page.complete { None } else { page.parts.last().map(|listed| listed.part) };
-    let assigned = state.slices_in(page.slot, page.server, Some(from));
+    let assigned = state.data.slices_in(page.slot, page.server, Some(from));
     let assigned = assigned.take_while(|slice| page_end.is_none_or(|end| *slice <= end.slice));
     let batch = Batch::new(state, assigned, slices_max.max(2));
     let batch_end =
@@ -144,18 +145,18 @@ pub fn record_findings(
 
 /// Is this a part of a live slice, with another length than its commit has claimed? It can be neither read nor moved.
 pub fn has_wrong_length(state: &State, part: PartId, length: u32) -> bool {
-    let live = state.live.get(&part.slice).filter(|live| live.servers.get(part.index).is_some());
+    let live = state.data.live().get(&part.slice).filter(|live| live.servers.get(part.index).is_some());
     live.is_some_and(|live| Layout::new(live.class, live.length).part_bytes(part.index) != length)
 }
 
 /// Is this a part of a live slice, with another content ID than its commit has claimed?
 pub fn has_wrong_content(state: &State, part: PartId, content_id: &[u8]) -> bool {
-    state.live.get(&part.slice).is_some_and(|live| !live.content_id().matches(content_id))
+    state.data.live().get(&part.slice).is_some_and(|live| !live.content_id().matches(content_id))
 }
 
 /// Does the state assign this part to this server?
 pub fn is_assigned(state: &State, part: PartId, server: ServerId) -> bool {
-    let info = state.slice(part.slice);
+    let info = state.data.slice(part.slice);
     info.is_some_and(|info| info.parts.get(usize::from(part.index)) == Some(&Some(server)))
 }
 
@@ -173,12 +174,12 @@ pub fn can_delete_stray(
     part: PartId,
     server: ServerId,
 ) -> bool {
-    let Some(info) = state.slice(part.slice) else { return false };
+    let Some(info) = state.data.slice(part.slice) else { return false };
     let healthy = |(index, server): (u8, &Option<ServerId>)| {
         server.is_some_and(|server| {
             let part = PartId { slice: info.slice, index };
-            let alive = state.chunk_server(server).is_some()
-                && registry.liveness(server, now) == ServerLiveness::Alive;
+            let alive =
+                state.disks.get(server).is_some() && registry.liveness(server, now) == ServerLiveness::Alive;
             alive && !registry.is_damaged(part, server)
         })
     };

@@ -45,11 +45,11 @@ impl Schedule {
     pub fn start(&mut self, state: &State, registry: &Registry, now: Instant) -> Vec<ServerId> {
         let is_alive = |server| registry.liveness(server, now) == ServerLiveness::Alive;
         self.turns.retain(|server, turn| turn.is_running || is_alive(*server));
-        let gains = state.slot_gains();
+        let gains = state.layout.slot_gains();
         let current = |server| registry.heartbeat(server).map(|heartbeat| (heartbeat.incarnation, gains));
         let mut urgent = Vec::new();
         let mut rested = Vec::new();
-        for (server, _) in state.chunk_servers().filter(|(server, _)| is_alive(*server)) {
+        for (server, _) in state.disks.all().filter(|(server, _)| is_alive(*server)) {
             match self.turns.entry(server).or_default() {
                 turn if turn.is_running => {}
                 turn if turn.compared != current(server) => urgent.push((turn.rests_until, server)),

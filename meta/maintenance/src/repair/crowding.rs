@@ -38,9 +38,9 @@ impl Crowding {
 
     /// Checks the slices that were placed since the last call, and up to `slices_max` of the sweep.
     pub fn update(&mut self, state: &State, classes: &Arc<Classes>, slices_max: usize) {
-        self.crowded.prune(&mut self.pruned, slices_max, |(), slice| state.live.get(&slice).is_none());
+        self.crowded.prune(&mut self.pruned, slices_max, |(), slice| state.data.live().get(&slice).is_none());
         self.misplaced.count(state, classes, slices_max);
-        let servers_hash = state.chunk_servers.sum();
+        let servers_hash = state.disks.chunk_servers().sum();
         if std::mem::replace(&mut self.servers_hash, servers_hash) != servers_hash || self.classes != *classes
         {
             self.classes = classes.clone();
@@ -64,6 +64,6 @@ impl Crowding {
 /// Counts every server as usable, so that liveness and free space do not matter.
 fn all_servers(state: &State, classes: &Arc<Classes>) -> Candidates {
     let mut all = Candidates { classes: classes.clone(), ..Candidates::default() };
-    state.chunk_servers().for_each(|(server, record)| all.add(server, record, 1));
+    state.disks.all().for_each(|(server, record)| all.add(server, record, 1));
     all
 }

@@ -22,7 +22,7 @@ pub(super) fn order(
     targets: &Targets<'_>,
 ) -> Option<Order> {
     assigned_parts(info).find_map(|(index, source)| {
-        let drain = state.server_mode(source).drain;
+        let drain = state.disks.mode(source).drain;
         if drain == Drain::Off || from.len() < usize::from(info.class.data()) {
             return None;
         }
@@ -66,7 +66,7 @@ pub struct DrainCounter {
 impl DrainCounter {
     pub fn new(state: &State, registry: &Registry, now: Instant) -> Self {
         let view = View { state, registry, now };
-        let draining = state.server_modes().filter(|(_, mode)| mode.is_draining());
+        let draining = state.disks.modes().filter(|(_, mode)| mode.is_draining());
         // Repair rebuilds the parts of a lost server in any rack.
         let drains: BTreeMap<_, _> = draining
             .map(|(server, mode)| {
@@ -76,7 +76,7 @@ impl DrainCounter {
         let stays = |server: &ServerId| {
             view.liveness(*server) == ServerLiveness::Alive && !drains.contains_key(server)
         };
-        let staying = state.chunk_servers().map(|(server, _)| server).filter(stays).collect();
+        let staying = state.disks.all().map(|(server, _)| server).filter(stays).collect();
         Self { candidates: view.candidates(), drains, staying }
     }
 
@@ -123,7 +123,7 @@ pub fn check_retirement(
     slices: &[SliceInfo],
 ) -> Result<(), StillNeeded> {
     let view = View { state, registry, now };
-    let parts = state.parts_digest(server).parts;
+    let parts = state.data.parts_digest(server).parts;
     if parts > 0 && view.liveness(server) != ServerLiveness::Lost {
         return Err(StillNeeded::Parts(parts));
     }

@@ -22,7 +22,7 @@ pub(super) struct Misplaced {
 /// The pool of a slice, and the size of its parts on other disks. `None` if it has no such part.
 fn outside(state: &State, classes: &Classes, info: &SliceInfo) -> Option<(Label, u64)> {
     let label = classes.pool_of(info.format)?;
-    let disks = info.parts.iter().filter_map(|server| state.chunk_server((*server)?));
+    let disks = info.parts.iter().filter_map(|server| state.disks.get((*server)?));
     let parts = disks.filter(|disk| !disk.is_in(Some(label))).count() as u64;
     (parts > 0).then(|| (label, parts * part_bytes(info)))
 }
@@ -53,7 +53,7 @@ impl Misplaced {
                 .map(move |slice| (label, slice))
         });
         for (label, slice) in rest.by_ref().take(slices_max) {
-            if let Some(info) = state.slice(slice)
+            if let Some(info) = state.data.slice(slice)
                 && let Some((pool, bytes)) = outside(state, classes, &info)
                 && pool == label
             {

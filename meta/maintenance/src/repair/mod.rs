@@ -153,7 +153,7 @@ pub fn suspects<'a>(
 ) -> impl Iterator<Item = SliceId> + 'a {
     let view = View { state, registry, now };
     let is_leaving =
-        |server| view.liveness(server) == ServerLiveness::Lost || state.server_mode(server).is_draining();
+        |server| view.liveness(server) == ServerLiveness::Lost || state.disks.mode(server).is_draining();
     let mut lists = vec![batch::suspects(state, registry, from, is_leaving), Box::new(crowding.slices(from))];
     // A full pool may have millions of parts elsewhere, which would only slow the pass down.
     lists
@@ -200,14 +200,14 @@ fn scan(view: View<'_>, targets: &Targets<'_>, batch: &Batch) -> RepairPlan {
 
 /// The servers that are lost or retired.
 pub fn lost_servers(state: &State, registry: &Registry, now: Instant) -> BTreeSet<ServerId> {
-    let servers = state.chunk_servers().map(|(server, _)| server);
+    let servers = state.disks.all().map(|(server, _)| server);
     let lost = servers.filter(|server| registry.liveness(*server, now) == ServerLiveness::Lost);
-    lost.chain(state.server_modes().filter(|(_, mode)| mode.is_retired).map(|(server, _)| server)).collect()
+    lost.chain(state.disks.modes().filter(|(_, mode)| mode.is_retired).map(|(server, _)| server)).collect()
 }
 
 /// Records that a part is damaged or missing on its assigned server.
 pub fn note_damaged(state: &State, registry: &mut Registry, now: Instant, part: PartId, server: ServerId) {
-    let is_lost = state.slice(part.slice).is_some_and(|info| {
+    let is_lost = state.data.slice(part.slice).is_some_and(|info| {
         let healthy = View { state, registry, now }.healthy(&info);
         let others = healthy.iter().filter(|(index, _)| *index != part.index);
         others.count() < usize::from(info.class.data())
@@ -238,10 +238,12 @@ struct View<'a> {
 impl View<'_> {
     /// A server that is not registered any more is lost. A group other than the root may not have copied it yet.
     fn liveness(&self, server: ServerId) -> ServerLiveness {
-        match self.state.chunk_server(server) {
+        match self.state.disks.get(server) {
             Some(_) => self.registry.liveness(server, self.now),
             None if server.is_bucket() => ServerLiveness::Alive,
-            None if self.state.group() == GroupId::ROOT || self.state.server_mode(server).is_retired => {
+            None if self.state.layout.group() == GroupId::ROOT
+                || self.state.disks.mode(server).is_retired =>
+            {
                 ServerLiveness::Lost
             }
             None => self.registry.liveness(server, self.now).max(ServerLiveness::Silent),
@@ -250,7 +252,7 @@ impl View<'_> {
 
     /// Would the server be lost if it were not in maintenance?
     fn is_away(&self, server: ServerId) -> bool {
-        let is_maintained = self.state.server_mode(server).maintenance.is_some();
+        let is_maintained = self.state.disks.mode(server).maintenance.is_some();
         is_maintained && self.liveness(server) == ServerLiveness::Lost
     }
 
@@ -261,18 +263,18 @@ impl View<'_> {
 
     fn candidates(&self) -> Candidates {
         let mut all = Candidates { classes: self.registry.classes.clone(), ..Candidates::default() };
-        for (server, record) in self.state.chunk_servers() {
+        for (server, record) in self.state.disks.all() {
             let space = self.registry.space(server);
             if self.liveness(server) != ServerLiveness::Alive || space.free < FREE_BYTES_MIN {
                 all.unusable.insert(server);
-            } else if self.state.server_mode(server).is_draining() {
+            } else if self.state.disks.mode(server).is_draining() {
                 all.unusable.insert(server);
                 all.last_resort.insert(server);
             }
             if !self.registry.has_spare_space(server) {
                 all.nearly_full.insert(server);
             }
-            if self.state.server_mode(server).is_draining() {
+            if self.state.disks.mode(server).is_draining() {
                 all.draining.insert(server);
             }
             all.add(server, record, space.total);

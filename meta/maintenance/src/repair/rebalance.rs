@@ -35,9 +35,9 @@ pub struct RebalancePlan {
 
 /// A server for which a rebalance waits: one that is silent or in maintenance. It may be the emptiest one.
 pub fn awaited_server(state: &State, registry: &Registry, now: Instant) -> Option<ServerId> {
-    state.chunk_servers().map(|(server, _)| server).find(|server| {
+    state.disks.all().map(|(server, _)| server).find(|server| {
         let is_silent = registry.liveness(*server, now) == ServerLiveness::Silent;
-        is_silent || state.server_mode(*server).maintenance.is_some()
+        is_silent || state.disks.mode(*server).maintenance.is_some()
     })
 }
 
@@ -50,12 +50,13 @@ pub fn plan_rebalance(
     from: Option<SliceId>,
     slices_max: usize,
 ) -> Option<RebalancePlan> {
-    let rebalance = state.running_rebalance().filter(|_| awaited_server(state, registry, now).is_none())?;
+    let rebalance =
+        state.disks.running_rebalance().filter(|_| awaited_server(state, registry, now).is_none())?;
     let mut planner = Planner::new(View { state, registry, now }, failures, rebalance);
     if planner.is_balanced() {
         return Some(RebalancePlan { is_balanced: true, ..RebalancePlan::default() });
     }
-    let mut slices = state.slices_from(from);
+    let mut slices = state.data.slices_from(from);
     slices.by_ref().take(slices_max).for_each(|info| planner.plan_slice(info));
     let failing_target = planner.loads.keys().copied().find(|server| failures.keeps_failing(*server));
     Some(RebalancePlan { failing_target, next: slices.next().map(|info| info.slice), ..planner.plan })
@@ -97,9 +98,9 @@ impl<'a> Planner<'a> {
     fn new(view: View<'a>, failures: &'a Failures, Rebalance { threshold_percent, .. }: Rebalance) -> Self {
         let (candidates, mut loads) = (view.candidates(), BTreeMap::new());
         for server in candidates.servers.iter().map(|candidate| candidate.server) {
-            let (space, bytes) = (view.registry.space(server), view.state.part_bytes(server));
+            let (space, bytes) = (view.registry.space(server), view.state.data.part_bytes(server));
             let is_alive = view.liveness(server) == ServerLiveness::Alive;
-            if is_alive && space.total > 0 && !view.state.server_mode(server).is_draining() {
+            if is_alive && space.total > 0 && !view.state.disks.mode(server).is_draining() {
                 let reserve = space.total / RESERVE_DIVISOR;
                 let (total, spare) = (space.total, space.free.saturating_sub(reserve));
                 loads.insert(server, Load { bytes, total, spare, gives: false, takes: false });

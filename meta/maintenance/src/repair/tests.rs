@@ -33,7 +33,7 @@ impl Cluster {
         registry.lead(1, now);
         for server in 1..=6 {
             let (address, rack) = (format!("c{server}:1").into(), format!("r{}", server % 3).into());
-            state.chunk_servers.insert(
+            state.disks.register(
                 ServerId(server),
                 mooseng_meta_state::ChunkServerRecord { address, rack, ..Default::default() },
             );
@@ -77,7 +77,7 @@ impl Cluster {
         let offset = 100 * slice.counter();
         let extent = FileExtent { offset, length: 9, slice, slice_offset: 0 };
         self.state.cut(InodeId::unused_in(slice.slot()), &extent, offset, extent.end());
-        self.state.release(slice);
+        self.state.data.release(&self.state.backups, slice);
     }
 
     fn damage(&mut self, slice: SliceId, index: u8, server: u64) {
@@ -99,7 +99,7 @@ impl Cluster {
     }
 
     fn batch(&self, from: Option<SliceId>, slices_max: usize) -> Batch {
-        Batch::new(&self.state, self.state.slices_from(from).map(|info| info.slice), slices_max)
+        Batch::new(&self.state, self.state.data.slices_from(from).map(|info| info.slice), slices_max)
     }
 
     /// Advances time by a second and executes the orders, except those for `failing` targets.
@@ -112,7 +112,7 @@ impl Cluster {
         let succeeded: Vec<bool> =
             plan.orders.iter().map(|order| !failing.contains(&order.target.0)).collect();
         for (order, _) in plan.orders.iter().zip(&succeeded).filter(|(_, succeeded)| **succeeded) {
-            self.state.assign_part(order.slice.slice, order.index, Some(order.target));
+            self.state.data.assign_part(order.slice.slice, order.index, Some(order.target));
         }
         self.failures.record(&plan.orders, &succeeded, self.now);
         self.failures.expire(self.now);
@@ -250,7 +250,7 @@ fn damaged_part_is_rebuilt_in_place_without_another_server() {
 fn retired_server_counts_as_lost_and_is_not_a_target() {
     let mut cluster = Cluster::new();
     cluster.slice(1, "copies=2", &[1, 2]);
-    cluster.state.chunk_servers.remove(&ServerId(1));
+    cluster.state.disks.unregister(ServerId(1));
     let plan = cluster.plan();
     assert_eq!(ordered_parts(&plan), [(1, 0, Some(1))]);
     assert_ne!(plan.orders[0].target, ServerId(1));
@@ -281,7 +281,7 @@ fn spread(cluster: &mut Cluster, slice: SliceId) -> Vec<u64> {
     for _ in 0..10 {
         let plan = cluster.plan();
         if plan.orders.is_empty() {
-            let parts = cluster.state.slice(slice).unwrap().parts;
+            let parts = cluster.state.data.slice(slice).unwrap().parts;
             return parts.into_iter().flatten().map(|server| server.0 % 3).collect();
         }
         assert_eq!(plan.counts, SliceCounts { live: 1, ..SliceCounts::default() }, "the slice stays healthy");
@@ -435,9 +435,9 @@ fn a_slice_beyond_repair_is_repaired_when_a_lost_server_is_back() {
 fn parts_at_lost_servers_are_taken_out_of_a_map() {
     let mut cluster = Cluster::new();
     let slice = cluster.slice(1, "copies=4", &[1, 2, 3, 0]);
-    cluster.state.chunk_servers.remove(&ServerId(3));
+    cluster.state.disks.unregister(ServerId(3));
     let parts = |cluster: &Cluster| {
-        let mut info = cluster.state.slice(slice).unwrap();
+        let mut info = cluster.state.data.slice(slice).unwrap();
         forget_lost(&cluster.state, &cluster.registry, cluster.now, &mut info);
         info.parts.iter().map(|server| server.map_or(0, |server| server.0)).collect::<Vec<_>>()
     };

@@ -25,7 +25,7 @@ pub fn answer_all(state: &State, questions: &[PastQuestion], bytes_max: usize) -
     let mut bytes = 0;
     let answer = |question: &PastQuestion| {
         let is_full = bytes > bytes_max.min(ANSWER_BYTES_MAX) || reader.visits > limit!(CALL_VISITS_MAX, 8);
-        if is_full || !state.owns_slot(question.slot()) {
+        if is_full || !state.layout.owns_slot(question.slot()) {
             return None;
         }
         let answer = reader.answer(question).unwrap_or(PastAnswer::Stale);
@@ -47,7 +47,7 @@ impl PastReader<'_> {
                 let from =
                     cursor.as_deref().map(DiffCursor::from_bytes).transpose().or(Err(Refusal::Invalid))?;
                 let records_max = limit!(ANSWER_RECORDS_MAX, 2);
-                let (inodes, next) = self.state.changed_inodes(slot, old, new, from, records_max);
+                let (inodes, next) = self.state.undo.changed_inodes(slot, old, new, from, records_max);
                 self.visits += if next.is_some() { records_max } else { inodes.len() };
                 Ok(PastAnswer::Inodes { inodes, next: next.map(|next| next.to_bytes()) })
             }

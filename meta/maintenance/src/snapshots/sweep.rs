@@ -34,7 +34,7 @@ impl SweepPlan {
     /// Visits no record.
     pub fn new(state: &State, catalog: &Catalog) -> Self {
         let mut plan = Self { ends: Vec::new(), is_behind: false, sets: Vec::new(), cursor: None };
-        for (scope, verdict, _) in state.undo_totals() {
+        for (scope, verdict, _) in state.undo.totals() {
             match verdict {
                 Verdict::NeededBy(number) if catalog.record(number).is_some() => {}
                 Verdict::NeededBy(_) if plant!("sweep-ignores-removals", false, true) => {}
@@ -42,7 +42,7 @@ impl SweepPlan {
                 Verdict::Dropped => plan.is_behind = true,
             }
         }
-        let mut unused = state.saving_scopes();
+        let mut unused = state.undo.saving_scopes();
         let mut snapshots = catalog.after(SnapshotNumber(0));
         while !unused.is_empty()
             && let Some((_, record)) = snapshots.next()
@@ -50,7 +50,7 @@ impl SweepPlan {
             unused.remove(&record.request.root.volume());
         }
         for scope in unused {
-            let through = state.snapshot_numbers(scope).current;
+            let through = state.undo.snapshot_numbers(scope).current;
             plan.ends.extend((through <= catalog.decided()).then_some(UndoCommand::End { scope, through }));
         }
         plan
@@ -67,7 +67,7 @@ impl SweepPlan {
             && let Some(&(scope, verdict)) = self.sets.last()
         {
             let wanted = count - records.len();
-            records.extend(state.undo_records(scope, verdict, self.cursor).take(wanted));
+            records.extend(state.undo.records(scope, verdict, self.cursor).take(wanted));
             self.cursor = records.last().map(|(key, _)| *key);
             if records.len() < count {
                 self.sets.pop();

@@ -20,7 +20,7 @@ fn mkdir(state: &mut State, parent: InodeId, text: &str) -> InodeId {
 }
 
 fn take(state: &mut State, root: InodeId) -> SnapshotNumber {
-    let after = state.catalog().last();
+    let after = state.snapshots.catalog().last();
     let number = SnapshotNumber(after.0 + 1);
     let name = name(&number.0.to_string());
     let request = SnapshotRequest { root, name, path: "/".into(), is_scheduled: false, nonce: 1 };
@@ -71,7 +71,7 @@ fn a_record_is_judged_by_all_its_names_at_each_snapshot() {
     let outside = create(state, InodeId::ROOT, "outside");
     mutate(state, SessionId(1), Op::Link { inode: linked, parent: tree, name: name("link") }).unwrap();
     let first = take(state, tree);
-    let outdated = state.catalog();
+    let outdated = state.snapshots.catalog();
     let rename = Op::Rename {
         source_parent: tree,
         source_name: name("moved"),
@@ -88,11 +88,11 @@ fn a_record_is_judged_by_all_its_names_at_each_snapshot() {
         |catalog: &Catalog, silent| files.map(|file| verdicts(state, catalog, silent).get(&file).copied());
 
     let expected = [Some(first), Some(second), None].map(Some);
-    assert_eq!(judged(&state.catalog(), None), expected);
-    assert_eq!(judged(&state.catalog(), Some(tree)), [None, None, Some(None)]);
+    assert_eq!(judged(&state.snapshots.catalog(), None), expected);
+    assert_eq!(judged(&state.snapshots.catalog(), Some(tree)), [None, None, Some(None)]);
     assert_eq!(judged(&outdated, None), [None; 3]);
     for bug in ["sweep-climbs-live-parents", "sweep-climbs-from-one-name"] {
-        assert_ne!(with_bug(bug, || judged(&state.catalog(), None)), expected, "{bug}");
+        assert_ne!(with_bug(bug, || judged(&state.snapshots.catalog(), None)), expected, "{bug}");
     }
     assert_ne!(with_bug("sweep-judges-undecided", || judged(&outdated, None)), [None; 3]);
 }
@@ -106,7 +106,7 @@ fn the_cost_of_a_verdict_does_not_grow_with_the_snapshots_that_its_record_serves
         (0..snapshots).for_each(|_| _ = take(&mut state, other));
         overwrite(&mut state, file);
         visits::take();
-        assert_eq!(verdicts(&state, &state.catalog(), None), [(file, Some(oldest))].into());
+        assert_eq!(verdicts(&state, &state.snapshots.catalog(), None), [(file, Some(oldest))].into());
         visits::take()
     };
     assert!(cost(500) < 2 * cost(2));

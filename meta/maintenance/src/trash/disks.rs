@@ -32,17 +32,20 @@ pub struct GroupTrash {
 
 /// Does the group have data whose space will return without a further purge?
 pub fn is_deleting(state: &State) -> bool {
-    state.garbage_count() > 0 || state.has_cuts() || state.has_returns() || state.has_dropped_records()
+    state.data.garbage_count() > 0
+        || state.has_cuts()
+        || state.data.has_returns()
+        || state.undo.has_dropped_records()
 }
 
 impl GroupTrash {
     /// Files may come and go between two reports. So a recent purge counts as one byte, and writers wait for its space.
     pub fn of(state: &State, now: WallTime) -> Self {
-        let age = state.early_purge().map(|last| Duration::from_nanos(last.time.0.abs_diff(now.0)));
+        let age = state.trash.early_purge().map(|last| Duration::from_nanos(last.time.0.abs_diff(now.0)));
         let has_purged = age.is_some_and(|age| age < PURGE_REPORTED_FOR);
-        let owner_bytes = state.trash_by_owner().map(|(_, total)| total.bytes).max().unwrap_or(0);
+        let owner_bytes = state.trash.by_owner().map(|(_, total)| total.bytes).max().unwrap_or(0);
         Self {
-            bytes: state.trash_total().bytes.max(u64::from(has_purged)),
+            bytes: state.trash.total().bytes.max(u64::from(has_purged)),
             owner_bytes,
             is_deleting: is_deleting(state),
         }

@@ -20,15 +20,15 @@ pub struct Candidates {
 
 /// Begins with the owner who has the most.
 pub fn for_memory(state: &State, items_max: usize) -> impl Iterator<Item = Candidates> {
-    let mut owners = Vec::from_iter(state.trash_by_owner());
+    let mut owners = Vec::from_iter(state.trash.by_owner());
     owners.sort_by_key(|(_, total)| Reverse(total.memory()));
     owners.into_iter().take(OWNERS_MAX).map(move |(owner, total)| {
         let count = items_max.min(total.records.div_ceil(8) as usize);
         let queues = [false, true].map(|has_data| TrashQueue { owner, has_data });
         let mut records = Vec::new();
         let mut files = 0;
-        for item in state.oldest_trash(&queues).take(count + SPARED_MAX) {
-            let directory = state.trashed_directory(item);
+        for item in state.trash.oldest(&queues).take(count + SPARED_MAX) {
+            let directory = state.trash.trashed_directory(item);
             records.push((item, directory));
             files += usize::from(directory.is_none());
             if files == count {

@@ -15,15 +15,15 @@ use mooseng_meta_state::trash::{TrashItem, TrashQueue};
 
 /// The oldest files of the owner with the most data, until that owner has at most `owner_bytes_max`.
 pub fn for_disks(state: &State, owner_bytes_max: u64, items_max: usize) -> Vec<TrashItem> {
-    let largest = state.trash_by_owner().max_by_key(|(_, total)| total.bytes);
+    let largest = state.trash.by_owner().max_by_key(|(_, total)| total.bytes);
     let Some((owner, total)) = largest.filter(|(_, total)| total.bytes > owner_bytes_max) else {
         return Vec::new();
     };
     let mut bytes = total.bytes;
     let mut items = Vec::new();
-    for item in state.oldest_trash(&[TrashQueue { owner, has_data: true }]).take(items_max) {
+    for item in state.trash.oldest(&[TrashQueue { owner, has_data: true }]).take(items_max) {
         items.push(item);
-        bytes = bytes.saturating_sub(state.trash_bytes_of(item));
+        bytes = bytes.saturating_sub(state.trash.bytes_of(item));
         if bytes <= owner_bytes_max {
             break;
         }

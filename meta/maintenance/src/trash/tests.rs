@@ -29,7 +29,7 @@ fn the_owner_with_the_most_gives_way() {
     let left_after = |items| {
         let mut state = state.clone();
         apply_next(&mut state, CommandKind::PurgeTrash { items, reason: PurgeReason::Disks });
-        Vec::from_iter(state.trash_by_owner().map(|(_, total)| (total.records, total.bytes)))
+        Vec::from_iter(state.trash.by_owner().map(|(_, total)| (total.records, total.bytes)))
     };
     assert_eq!(left_after(for_disks(&state, 400, 9)), [(2, 100), (8, 400)]);
     assert_eq!(left_after(for_disks(&state, 250, 9)), [(2, 100), (6, 200)]);

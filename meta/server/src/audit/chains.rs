@@ -39,7 +39,7 @@ impl AuditChains for ChainsService {
 
     async fn list_chain(&self, call: Call, request: ListChainRequest) -> Result<ListChainReply, Status> {
         let (.., state) = self.server.confirmed(GroupId::ROOT).await?;
-        let marks = state.chain_marks().map(|(principal, mark)| ChainMark {
+        let marks = state.audit.chain_marks().map(|(principal, mark)| ChainMark {
             principal: principal.to_owned(),
             feed: mark.round.feed,
             position: mark.round.position,

@@ -28,7 +28,7 @@ pub(crate) struct ImageReader {
 
 impl ImageReader {
     pub(crate) fn new(state: State, chunk_bytes: usize) -> SharedImage {
-        let commit_records = state.commit_records.clone();
+        let commit_records = state.transactions.commit_records_table().clone();
         Arc::new(Mutex::new(Self {
             chunks: Some(ImageChunks::new(state, chunk_bytes)),
             latest: None,

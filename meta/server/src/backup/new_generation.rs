@@ -74,7 +74,7 @@ impl FirstVoter {
         for mut state in states {
             let replica = state.allocate_replica();
             let members = Members::genesis(&[(replica, self.identity.server, self.address.clone())]);
-            let group = state.group();
+            let group = state.layout.group();
             let index = state.applied();
             let directory = disk::group_directory(group);
             snapshot::open_directory(env, &directory).await?;

@@ -13,7 +13,7 @@ use mooseng_net::rpc::Status;
 use std::collections::BTreeMap;
 
 pub(super) fn period_ms(root: &State) -> u64 {
-    root.point_schedule().shortest_period().map_or(0, |period| period.as_millis() as u64)
+    root.settings.point_schedule().shortest_period().map_or(0, |period| period.as_millis() as u64)
 }
 
 /// The sum of the groups' hashes of their contents.
@@ -37,11 +37,11 @@ impl BackupService {
     }
 
     pub(crate) fn mark(&self, state: &State) -> PointMark {
-        let group = state.group();
+        let group = state.layout.group();
         let now = self.wall();
-        let newest = state.points().last();
+        let newest = state.backups.points().last();
         let plan = (group == GroupId::ROOT).then(|| PointPlan {
-            due: state.is_point_due(now),
+            due: state.backups.is_point_due(&state.settings, now),
             short_of_space: self.is_short_of_disks(),
             period_ms: period_ms(state),
             newest: newest.map_or(0, |(number, _)| number),
@@ -52,7 +52,7 @@ impl BackupService {
             index: state.applied(),
             hash: state.hash().to_bytes(),
             contents: state.contents_hash(),
-            holds_slices: state.held_count() > 0,
+            holds_slices: state.data.held_count() > 0,
             time: now.0,
             share: Some(share(state)),
             plan,

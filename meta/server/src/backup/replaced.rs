@@ -46,7 +46,7 @@ impl Recovery for RecoveryService {
         request: CheckReplicaRequest,
     ) -> Result<CheckReplicaReply, Status> {
         let (_, state) = self.server.group()?.copy().await?;
-        Ok(CheckReplicaReply { replaced: state.is_replaced(ReplicaId(request.replica)) })
+        Ok(CheckReplicaReply { replaced: state.backups.is_replaced(ReplicaId(request.replica)) })
     }
 }
 
@@ -114,7 +114,7 @@ async fn ask_chunk_servers(server: &MetaServer, deadline: Instant) {
     // One disk of each chunk server comes first, because the witnesses must be on several hosts.
     let mut processes = BTreeSet::new();
     let (first, further): (Vec<_>, Vec<_>) =
-        state.chunk_servers().partition(|(_, disk)| processes.insert(disk.process));
+        state.disks.all().partition(|(_, disk)| processes.insert(disk.process));
     for (number, record) in first.into_iter().chain(further).take(ASKED_MAX) {
         let client =
             ChunkClient::new(server.channels.to_server(&Address::new(&*record.address), record.process));
@@ -124,7 +124,7 @@ async fn ask_chunk_servers(server: &MetaServer, deadline: Instant) {
     }
     let mut witnesses = Vec::new();
     while let Some((number, reply)) = asks.next().await {
-        if reply.is_ok_and(|reply| reply.generation > state.generation()) {
+        if reply.is_ok_and(|reply| reply.generation > state.backups.generation()) {
             witnesses.push(number);
         }
         if plant!("old-voters-ignore-chunk-servers", are_enough(&state, &witnesses), false) {
@@ -141,8 +141,8 @@ async fn ask_chunk_servers(server: &MetaServer, deadline: Instant) {
 /// A chunk server without a host counts as one of its own.
 fn are_enough(state: &State, witnesses: &[ServerId]) -> bool {
     let host = |disk: &ServerId| {
-        let process = state.chunk_server(*disk).map_or(*disk, |record| record.process);
-        state.host_of(&Principal::chunk(process)).map_or(process, |(host, _)| host)
+        let process = state.disks.get(*disk).map_or(*disk, |record| record.process);
+        state.hosts.host_of(&Principal::chunk(process)).map_or(process, |(host, _)| host)
     };
     witnesses.iter().map(host).collect::<BTreeSet<_>>().len() >= WITNESS_HOSTS_MIN
 }

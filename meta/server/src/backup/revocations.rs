@@ -17,7 +17,7 @@ use mooseng_net::rpc::{REVOKED_EXPORTS_MAX, Status};
 use std::sync::{Mutex, PoisonError};
 
 fn keyed_hash(root: &State, principals: &[String]) -> Option<blake3::Hash> {
-    let key = blake3::derive_key("mooseng revocations", &root.authority()?.sealed_key);
+    let key = blake3::derive_key("mooseng revocations", &root.hosts.authority()?.sealed_key);
     Some(blake3::keyed_hash(&key, principals.join("\n").as_bytes()))
 }
 
@@ -32,7 +32,7 @@ pub(super) fn undone(root: &State, list: &Revocations) -> Vec<Principal> {
         return Vec::new();
     }
     let principals = list.principals.iter().filter_map(|principal| principal.parse().ok());
-    principals.filter(|principal| !root.is_revoked(principal)).collect()
+    principals.filter(|principal| !root.hosts.is_revoked(principal)).collect()
 }
 
 /// The last list of revoked exports, and the key of its tags. Every heartbeat needs it, and it rarely changes.
@@ -42,8 +42,8 @@ pub(crate) struct TaggedExports(Mutex<(Option<Key>, Vec<ExportRevocation>)>);
 impl TaggedExports {
     /// The revoked exports that the state still has. Each has a tag of its own, because chunk servers collect them.
     pub(crate) fn of(&self, root: &State) -> Vec<ExportRevocation> {
-        let Some(key) = root.keys().map(|keys| keys.tag_key) else { return Vec::new() };
-        let revoked = || root.revoked_principals().take(REVOKED_EXPORTS_MAX);
+        let Some(key) = root.exports.keys().map(|keys| keys.tag_key) else { return Vec::new() };
+        let revoked = || root.exports.revoked_principals().take(REVOKED_EXPORTS_MAX);
         let (last_key, list) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if *last_key != Some(key) || revoked().ne(list.iter().map(|export| PrincipalId(export.principal))) {
             *last_key = Some(key);
@@ -59,8 +59,8 @@ impl TaggedExports {
 pub(super) fn undone_exports(root: &State, list: &Revocations) -> Vec<Principal> {
     let undone = |revocation: &ExportRevocation| {
         let id = PrincipalId(revocation.principal);
-        let export = root.export(id)?;
-        (root.keys()?.tag_key.revocation_tag(id) == revocation.tag).then(|| export.principal.clone())
+        let export = root.exports.get(id)?;
+        (root.exports.keys()?.tag_key.revocation_tag(id) == revocation.tag).then(|| export.principal.clone())
     };
     list.exports.iter().filter_map(undone).collect()
 }
@@ -71,7 +71,7 @@ impl MetaServer {
         let voters = view.answer.members.voting_servers();
         for principal in undone(&root, list) {
             // The restored server may have taken the number of a removed host.
-            let line = if root.host_of(&principal).is_some_and(|(host, _)| voters.contains(&host)) {
+            let line = if root.hosts.host_of(&principal).is_some_and(|(host, _)| voters.contains(&host)) {
                 format!("{principal} was revoked before the restore, but its host votes; replace that host")
             } else {
                 let line = format!("{principal} was revoked before the restore, and is revoked again");

@@ -43,23 +43,23 @@ impl BackupService {
 }
 
 pub(crate) fn report(state: &State, disks: &DiskPressure, now: WallTime) -> BackupReport {
-    let backups = Vec::from_iter(state.confirmed_backups());
+    let backups = Vec::from_iter(state.backups.confirmed());
     let age_ms =
         |backup: &(u64, WallTime)| u64::try_from(now.0.saturating_sub(backup.1.0) / 1_000_000).unwrap_or(0);
     let (index, time) = backups.last().copied().unwrap_or_default();
-    let points = Vec::from_iter(state.points().map(|(number, point)| (number, point.time)));
+    let points = Vec::from_iter(state.backups.points().map(|(number, point)| (number, point.time)));
     BackupReport {
         index,
         time: time.0,
         age_ms: backups.last().map_or(0, age_ms),
         count: backups.len() as u32,
         oldest_age_ms: backups.first().map_or(0, age_ms),
-        unconfirmed: !state.may_delete_parts(),
-        running: state.running_backup().is_some(),
-        held_slices: state.held_count() as u64,
-        held_bytes: state.usage().held,
+        unconfirmed: !state.backups.may_delete_parts(),
+        running: state.backups.running().is_some(),
+        held_slices: state.data.held_count() as u64,
+        held_bytes: state.data.usage().held,
         held_unreadable: 0,
-        unfinished: state.has_unfinished_backup(),
+        unfinished: state.backups.has_unfinished(),
         points: points.len() as u32,
         files_age_ms: state.files_age(now).as_millis() as u64,
         point_age_ms: points.last().map_or(0, age_ms),
@@ -94,14 +94,16 @@ pub(crate) async fn pause(handle: &FileServiceHandle, backup: Option<u64>) -> Re
 }
 
 pub(crate) fn share(state: &State) -> GroupShare {
-    let others =
-        (state.group() == GroupId::ROOT).then(|| state.ready_groups().skip(1).map(|group| group.0).collect());
-    let counted =
-        state.owned_slots().filter(|slot| slot.volume().is_none() || state.ownership(*slot).moves() > 0);
+    let others = (state.layout.group() == GroupId::ROOT)
+        .then(|| state.layout.ready_groups().skip(1).map(|group| group.0).collect());
+    let counted = state
+        .owned_slots()
+        .filter(|slot| slot.volume().is_none() || state.layout.ownership(*slot).moves() > 0);
     GroupShare {
         hash: state.tables_sum().to_bytes(),
         slots: counted.count() as u32,
-        moved_volumes: state.slot_table().moved().filter(|(slot, _)| slot.volume().is_some()).count() as u32,
+        moved_volumes: state.layout.slot_table().moved().filter(|(slot, _)| slot.volume().is_some()).count()
+            as u32,
         other_groups: others.unwrap_or_default(),
     }
 }
@@ -118,7 +120,7 @@ impl BackupService {
             let failure = "another backup or a restore point has begun meanwhile; try again".into();
             return Ok(BarrierReply { groups: Vec::new(), failure });
         }
-        let groups = Vec::from_iter(root.ready_groups());
+        let groups = Vec::from_iter(root.layout.ready_groups());
         let service = self.clone();
         let (sender, result) = oneshot::channel();
         self.env.spawn("barrier", async move {
@@ -162,14 +164,14 @@ impl BackupService {
             time: env.clock().wall().0,
             level: state.level().get().into(),
             index,
-            generation: state.generation(),
+            generation: state.backups.generation(),
             inodes: state.inodes_count() as u64,
-            bytes: state.usage().live(),
+            bytes: state.data.usage().live(),
             members: addresses(&view),
             held: request.hold,
             terms: vec![view.answer.term],
             survivor: 0,
-            unconfirmed: !state.may_delete_parts(),
+            unconfirmed: !state.backups.may_delete_parts(),
             groups: Vec::new(),
             indexes: Vec::new(),
         };
@@ -278,17 +280,17 @@ impl Backup for BackupService {
         }
         let (_, _, state) = self.confirmed(group).await?;
         let (mut reply, mut servers) = (LocateSlicesReply::default(), BTreeSet::new());
-        reply.generation = state.generation();
+        reply.generation = state.backups.generation();
         reply.cluster = self.identity.cluster.0;
         for raw in request.slices {
             let slice = convert::slice("slices", raw)?;
-            if !state.owns_slot(slice.slot()) {
+            if !state.layout.owns_slot(slice.slot()) {
                 reply.moved_slots.push(slice.slot().get().into());
             }
-            let Some(info) = state.slice(slice).filter(|info| !info.is_inline()) else { continue };
+            let Some(info) = state.data.slice(slice).filter(|info| !info.is_inline()) else { continue };
             servers.extend(info.parts.iter().copied().flatten());
             reply.slices.push(convert::put_slice_info(&info));
-            reply.held.extend(state.is_held(slice).then_some(raw));
+            reply.held.extend(state.data.is_held(slice).then_some(raw));
         }
         let now = self.now();
         for (bucket, listed) in self.tables(group).with_registry(|registry| registry.buckets.listed(now)) {
@@ -297,7 +299,7 @@ impl Backup for BackupService {
             }));
         }
         for server in servers {
-            reply.servers.extend(state.chunk_server(server).map(|record| ServerAddress {
+            reply.servers.extend(state.disks.get(server).map(|record| ServerAddress {
                 server: server.0,
                 address: record.address.to_string(),
                 process: record.process.0,

@@ -35,13 +35,13 @@ fn step(state: &mut State, step: BackupCommand) -> bool {
     let slices = state.held_from(None).map(|(slice, _)| slice).collect();
     apply_next(state, CommandKind::Backup(BackupCommand::Free { slices }));
     let copy = restore(image(state)).unwrap();
-    assert_eq!((check(state), check(&copy), copy.usage()), (Ok(()), Ok(()), state.usage()));
+    assert_eq!((check(state), check(&copy), copy.data.usage()), (Ok(()), Ok(()), state.data.usage()));
     reply == Reply::Done
 }
 
 fn begin(state: &mut State) -> u64 {
     assert!(step(state, BackupCommand::Begin));
-    let backup = state.running_backup();
+    let backup = state.backups.running();
     apply_next(state, CommandKind::Groups(GroupCommand::Barrier { backup }));
     backup.unwrap()
 }
@@ -60,18 +60,18 @@ fn a_backup_holds_its_slices_until_the_next_one_is_complete() {
     assert!(step(&mut state, BackupCommand::Confirm { index }));
     assert!(step(&mut state, BackupCommand::Complete { index }));
     assert_eq!([before, between].map(|slice| state.slice_state(slice)), [SliceState::Garbage; 2]);
-    assert_eq!((held(&state), state.usage().held, state.usage().stored), (vec![first], 100, 100));
+    assert_eq!((held(&state), state.data.usage().held, state.data.usage().stored), (vec![first], 100, 100));
 
     let index = begin(&mut state);
     overwrite(&mut state, file);
     assert!(!step(&mut state, BackupCommand::Complete { index }), "it is not confirmed");
     assert!((0..2).all(|_| step(&mut state, BackupCommand::Confirm { index })));
     assert!(!step(&mut state, BackupCommand::Abort { index }), "it is confirmed");
-    assert_eq!((held(&state), state.has_unfinished_backup()), (vec![first, second], true));
+    assert_eq!((held(&state), state.backups.has_unfinished()), (vec![first, second], true));
     assert!((0..2).all(|_| step(&mut state, BackupCommand::Complete { index })));
     assert_eq!((held(&state), state.slice_state(first)), (vec![second], SliceState::Garbage));
     assert!(step(&mut state, BackupCommand::Release { index: None }));
-    assert_eq!((held(&state), state.usage().held), (vec![], 0));
+    assert_eq!((held(&state), state.data.usage().held), (vec![], 0));
 }
 
 #[test]
@@ -93,7 +93,8 @@ fn three_complete_backups_are_held_and_each_can_be_released() {
 #[test]
 fn a_chunk_server_cannot_invent_a_revocation() {
     let (mut root, _) = with_file();
-    root.found_authority(AuthorityRecord { certificate: Certificate("ca".into()), sealed_key: "key".into() });
+    root.hosts
+        .found_authority(AuthorityRecord { certificate: Certificate("ca".into()), sealed_key: "key".into() });
     let principals = vec!["operator/anna".to_owned()];
     let mut list =
         Revocations { tag: revocations::tag(&root, &principals), principals, ..Revocations::default() };
@@ -142,20 +143,20 @@ fn an_aborted_or_replaced_backup_releases_only_its_own_slices() {
     assert_eq!(held(&state), [first, third]);
     assert!(step(&mut state, BackupCommand::Abort { index: aborted }));
     assert!(!step(&mut state, BackupCommand::Confirm { index: aborted }));
-    assert_eq!((held(&state), state.confirmed_backups().last()), (vec![first], Some((index, WallTime(1)))));
+    assert_eq!((held(&state), state.backups.confirmed().last()), (vec![first], Some((index, WallTime(1)))));
 }
 
 #[test]
 fn the_end_of_a_backup_shows_even_if_the_leader_never_saw_it_run() {
     let (mut state, file) = with_file();
     overwrite(&mut state, file);
-    let before = state.backups_ended_at();
+    let before = state.backups.ended_at();
     let index = begin(&mut state);
-    let running = state.backups_ended_at();
+    let running = state.backups.ended_at();
     overwrite(&mut state, file);
-    assert_eq!(state.backups_ended_at(), running, "a new hold needs no pass");
+    assert_eq!(state.backups.ended_at(), running, "a new hold needs no pass");
     assert!(step(&mut state, BackupCommand::Abort { index }));
-    assert!(state.backups_ended_at() > before.max(running));
+    assert!(state.backups.ended_at() > before.max(running));
 }
 
 #[test]

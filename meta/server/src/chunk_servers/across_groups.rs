@@ -46,27 +46,27 @@ fn describe(
     });
     let mut free = BTreeMap::new();
     if request.known.is_some()
-        && root.rebalance().is_some_and(|order| order.started != request.ended_rebalance)
+        && root.disks.rebalance().is_some_and(|order| order.started != request.ended_rebalance)
     {
-        free.extend(root.chunk_servers().map(|(server, _)| (server.0, registry.space(server).free)));
+        free.extend(root.disks.all().map(|(server, _)| (server.0, registry.space(server).free)));
     }
     ListHeartbeatsReply {
         listened_ms: disks.listened.as_millis() as u64,
         lists: request.known.map(|known| disks.lists.changes_since(known)),
         damaged: damaged.collect(),
         free,
-        workers_label: root.setting(Setting::WorkersLabel),
+        workers_label: root.settings.get(Setting::WorkersLabel),
         members: Default::default(),
         placement: Vec::new(),
         index: root.applied(),
-        generation: root.generation(),
+        generation: root.backups.generation(),
         level: root.level().get().into(),
-        keys: root.keys().map(Field::to_bytes).unwrap_or_default(),
+        keys: root.exports.keys().map(Field::to_bytes).unwrap_or_default(),
         receipt: Some(receipt),
-        rebalance: root.rebalance_order().as_ref().map(Field::to_bytes).unwrap_or_default(),
+        rebalance: root.disks.rebalance_order().as_ref().map(Field::to_bytes).unwrap_or_default(),
         backups: root.held_backups().backups.into_iter().collect(),
-        unconfirmed: !root.may_delete_parts(),
-        key_changes: root.key_changes(),
+        unconfirmed: !root.backups.may_delete_parts(),
+        key_changes: root.keys.key_changes(),
         trash_owner_bytes_max: registry.trash.owner_bytes_max,
     }
 }
@@ -82,25 +82,25 @@ fn differences(state: &State, root: &ListHeartbeatsReply, lists: &DiskLists) -> 
         commands.push(CommandKind::RaiseLevel { level });
     }
     if let Ok(keys) = AccessKeys::from_bytes(&root.keys)
-        && state.keys().is_none_or(|own| own.epoch < keys.epoch)
+        && state.exports.keys().is_none_or(|own| own.epoch < keys.epoch)
         && plant!("keys-only-in-the-root-group", true, false)
     {
         commands.push(CommandKind::Groups(GroupCommand::CopyKeys(keys)));
     }
     commands.extend(disk_differences(state, lists, root.index));
-    if state.setting(Setting::WorkersLabel) != root.workers_label {
+    if state.settings.get(Setting::WorkersLabel) != root.workers_label {
         commands.push(CommandKind::set(Setting::WorkersLabel, root.workers_label));
     }
     if let Ok(order) = Field::from_bytes(&root.rebalance)
-        && state.lacks_rebalance_order(order)
+        && state.disks.lacks_rebalance_order(order)
     {
         commands.push(CommandKind::Rebalance(RebalanceChange::Copy(order)));
     }
-    if !root.unconfirmed && !state.may_delete_parts() {
+    if !root.unconfirmed && !state.backups.may_delete_parts() {
         commands.push(CommandKind::Backup(BackupCommand::ConfirmGeneration { generation: root.generation }));
     }
     let held = HeldBackups { map_index: root.index, backups: root.backups.iter().copied().collect() };
-    if state.has_ended_backups(&held) {
+    if state.backups.has_ended(&held) {
         commands.push(CommandKind::Groups(GroupCommand::EndBackups(held)));
     }
     commands
@@ -112,7 +112,7 @@ fn disk_differences(state: &State, lists: &DiskLists, map_index: u64) -> Vec<Com
     for (server, disk, heard) in lists.disks() {
         let ListedDisk { process, kind, labels, .. } = *disk;
         let (address, rack) = (disk.address.as_str(), disk.rack.as_str());
-        let known = state.chunk_server(server);
+        let known = state.disks.get(server);
         if known.map(|own| (own.process, own.kind, &*own.address, &*own.rack))
             != Some((process, kind, address, rack))
         {
@@ -124,7 +124,7 @@ fn disk_differences(state: &State, lists: &DiskLists, map_index: u64) -> Vec<Com
                 rack: rack.into(),
             });
         }
-        let own = state.server_mode(server);
+        let own = state.disks.mode(server);
         let changes = [
             (known.map(|known| known.labels).unwrap_or_default() != labels)
                 .then_some(ModeChange::Label(labels)),
@@ -140,7 +140,7 @@ fn disk_differences(state: &State, lists: &DiskLists, map_index: u64) -> Vec<Com
             .extend(changes.into_iter().flatten().map(|change| CommandKind::ServerMode { server, change }));
     }
     for &server in &lists.incarnations.value.retired {
-        if !state.server_mode(server).is_retired {
+        if !state.disks.mode(server).is_retired {
             commands.push(CommandKind::ServerMode { server, change: ModeChange::RetireByForce });
         }
     }
@@ -157,12 +157,13 @@ fn adopt(
     now: Instant,
 ) {
     let listened = Duration::from_millis(root.listened_ms);
-    let mut silences: BTreeMap<_, _> = state.servers_with_parts().map(|server| (server, listened)).collect();
+    let mut silences: BTreeMap<_, _> =
+        state.data.servers_with_parts().map(|server| (server, listened)).collect();
     let mut heartbeats = BTreeMap::new();
     let RegistryConfig { silent_after, lost_after, .. } = *registry.config();
     for (server, disk, heard) in lists.disks() {
         // Repair must know of the maintenance before it finds the server lost.
-        let lacks_maintenance = heard.maintenance_ms > 0 && state.server_mode(server).maintenance.is_none();
+        let lacks_maintenance = heard.maintenance_ms > 0 && state.disks.mode(server).maintenance.is_none();
         let silence = if heard.is_lost && !lacks_maintenance {
             lost_after
         } else if heard.is_silent {
@@ -183,7 +184,7 @@ fn adopt(
     registry.buckets.adopted.clone_from(&lists.table.value.buckets);
     registry.trash.owner_bytes_max = root.trash_owner_bytes_max;
     registry.adopt(
-        RootReport { listened, silences, receipt: root.receipt, gains: state.slot_gains() },
+        RootReport { listened, silences, receipt: root.receipt, gains: state.layout.slot_gains() },
         heartbeats,
     );
     for RelayedDamage { server, part } in &root.damaged {
@@ -196,9 +197,9 @@ fn adopt(
 
 /// The request of a group's leader that has these lists.
 fn request_of(state: &State, registry: &Registry, lists: &DiskLists) -> ListHeartbeatsRequest {
-    let ended = state.rebalance().filter(|rebalance| rebalance.phase != RebalancePhase::Running);
+    let ended = state.disks.rebalance().filter(|rebalance| rebalance.phase != RebalancePhase::Running);
     ListHeartbeatsRequest {
-        group: state.group().0,
+        group: state.layout.group().0,
         receipt: registry.receipt(state),
         known: Some(lists.hashes()),
         ended_rebalance: ended.map_or(0, |rebalance| rebalance.started),
@@ -216,7 +217,7 @@ impl Leaders {
             .with_registry(|registry| describe(&root, registry, &mut tables.disks(), request, self.now()));
         if !view.is_changing_voters {
             reply.members = view.answer.members.encode();
-            let servers = root.servers_of(GroupId(request.group), &view.answer.members);
+            let servers = root.layout.servers_of(GroupId(request.group), &view.answer.members);
             reply.placement = servers.into_iter().map(|server| server.0).collect();
         }
         Ok(reply)
@@ -262,7 +263,8 @@ impl Leaders {
         let (handle, view, state) = self.leading_group(group, handle).await?;
         let lists = tables.disks().lists.clone();
         let request = tables.with_registry(|registry| request_of(&state, registry, &lists));
-        let root = self.fetch_heartbeats(request).await.filter(|root| root.generation == state.generation());
+        let root =
+            self.fetch_heartbeats(request).await.filter(|root| root.generation == state.backups.generation());
         let root = root.ok_or_else(|| Status::unavailable("the root group does not answer"))?;
         let lists = lists.updated(root.lists.as_ref());
         let lists = lists.map_err(|field| Status::new(Code::Internal, format!("{field}: malformed")))?;

@@ -97,10 +97,10 @@ impl DrainService {
         let state = self.confirmed(GroupId::ROOT).await?.2;
         // This completes an earlier call, and names a silent group sooner than a check would.
         let followed = self.ask_all(Follow).await;
-        if state.server_mode(server).is_retired {
+        if state.disks.mode(server).is_retired {
             return followed.map(drop);
         }
-        if !state.may_delete_parts() {
+        if !state.backups.may_delete_parts() {
             let why = format!(
                 "chunk server {} may hold parts that the restored metadata do not list; run \
                  `mooseng cluster confirm` first",
@@ -108,8 +108,8 @@ impl DrainService {
             );
             return Err(Status::invalid(why));
         }
-        if state.chunk_server(server).is_none() {
-            state.host_of(&Principal::chunk(server)).ok_or_else(|| unknown(server))?;
+        if state.disks.get(server).is_none() {
+            state.hosts.host_of(&Principal::chunk(server)).ok_or_else(|| unknown(server))?;
             // It may register at any time. After a restore, it may also hold parts.
             if gives_up != GivesUp::Data {
                 let why = format!("server: {} has never registered; start it, or use --force", server.0);
@@ -122,7 +122,7 @@ impl DrainService {
         followed?;
         // The log tracks new parts only of a draining server. The first check keeps a refusal from starting a drain,
         // or from sealing a server that writes may need.
-        let is_draining = state.server_mode(server).is_draining();
+        let is_draining = state.disks.mode(server).is_draining();
         self.check_retirement(state, server, gives_up).await?;
         if !is_draining {
             self.change_mode(server, ModeChange::Drain(Drain::KeepSpread)).await?;
@@ -137,7 +137,7 @@ impl DrainService {
         let _alone = tables.changing_modes.lock().await;
         let since = self.change_mode(server, ModeChange::Seal { since: 0 }).await?;
         let state = self.confirmed(GroupId::ROOT).await?.2;
-        if state.server_mode(server).sealed != since {
+        if state.disks.mode(server).sealed != since {
             return Err(changed(server));
         }
         let checked = state.applied();
@@ -151,7 +151,7 @@ impl DrainService {
             _ => Ok(()),
         };
         // This spares the survivors the reading of their inventories while they repair.
-        require_no_parts(root.parts_digest(server).parts)?;
+        require_no_parts(root.data.parts_digest(server).parts)?;
         self.check_retirement_in(root.clone(), server).await?;
         let others = self.ask_shares(&root, CheckRetirement { disk: server }).await?;
         require_no_parts(others.into_iter().fold(0, u64::saturating_add))
@@ -159,13 +159,13 @@ impl DrainService {
 
     /// Checks the server's slices in one group, a batch at a time. Returns how many parts it still has there.
     async fn check_retirement_in(&self, state: State, server: ServerId) -> Result<u64, Status> {
-        let registry = self.tables(state.group()).with_registry(|registry| registry.clone());
+        let registry = self.tables(state.layout.group()).with_registry(|registry| registry.clone());
         let now = self.now();
         let mut from = None;
         let mut after = None;
         loop {
             let Batch { slices, next } =
-                Batch::new(&state, state.slices_on(server, from), limit!(CHECKED_SLICES_MAX, 2));
+                Batch::new(&state, state.data.slices_on(server, from), limit!(CHECKED_SLICES_MAX, 2));
             check_retirement(&state, &registry, now, server, &slices).map_err(|why| {
                 probe!("a chunk server is still needed");
                 still_needed(server, why)
@@ -183,7 +183,7 @@ impl DrainService {
             after = slices.last().map(|info| PartId { slice: info.slice, index: u8::MAX });
             from = next;
             if from.is_none() {
-                return Ok(state.parts_digest(server).parts);
+                return Ok(state.data.parts_digest(server).parts);
             }
         }
     }
@@ -198,7 +198,7 @@ impl DrainService {
     ) -> usize {
         let config = &self.config.maintenance;
         let list = |server: ServerId, after: Option<PartId>, last: PartId| async move {
-            let record = state.chunk_server(server)?;
+            let record = state.disks.get(server)?;
             let address = Address::new(&*record.address);
             let request = InventoryRequest {
                 after: after.map(name),
@@ -251,7 +251,7 @@ impl drain::Drain for DrainService {
             )));
         }
         let (_, root) = self.confirmed_state().await?;
-        if let Some(label) = labels.iter().find(|label| root.has_bucket(*label)) {
+        if let Some(label) = labels.iter().find(|label| root.disks.has_bucket(*label)) {
             return Err(invalid(format!("`{label}` is the label of a bucket; choose another")));
         }
         self.change_mode(server, ModeChange::Label(labels)).await?;
@@ -298,8 +298,9 @@ impl drain::Drain for DrainService {
         let root = Leader::confirmed(&self.leaders, GroupId::ROOT).await?;
         let slices = request.slices.iter().map(|raw| convert::slice("slices", *raw));
         let slices = slices.collect::<Result<Vec<_>, _>>()?;
-        let owners =
-            BTreeSet::from_iter(slices.iter().map(|slice| root.state.slot_table().owner(slice.slot())));
+        let owners = BTreeSet::from_iter(
+            slices.iter().map(|slice| root.state.layout.slot_table().owner(slice.slot())),
+        );
         let mut parts = Vec::new();
         for group in owners {
             parts.extend(root.ask(group, FindDamage { slices: slices.clone() }).await?.0.parts);
@@ -330,7 +331,7 @@ impl Question for FindDamage {
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         let tables = leader.leaders.tables(leader.group);
         let mut parts = Vec::new();
-        for info in self.slices.into_iter().filter_map(|slice| leader.state.slice(slice)) {
+        for info in self.slices.into_iter().filter_map(|slice| leader.state.data.slice(slice)) {
             for (index, server) in (0..).zip(info.parts) {
                 let part = PartId { slice: info.slice, index };
                 let is_damaged = |server| tables.with_registry(|registry| registry.is_damaged(part, server));

@@ -42,7 +42,7 @@ impl MetaServer {
             return Err(Status::invalid(why));
         }
         let (handle, view, state) = self.leading().await?;
-        if state.server_mode(server).is_retired {
+        if state.disks.mode(server).is_retired {
             probe!("a retired chunk server tries to register");
             let why = format!(
                 "server: {server} was removed; to use its disk again, empty it and choose a new number"
@@ -55,7 +55,7 @@ impl MetaServer {
             return Ok(RegisterChunkServerReply { level, ..Default::default() });
         }
         self.log_disk(&handle, &state, &request).await?;
-        if state.data_path(&Principal::chunk(server)) != request.path {
+        if state.hosts.data_path(&Principal::chunk(server)) != request.path {
             self.hosts.record_path(Principal::chunk(server), request.path).await?;
         }
         let now = self.now();
@@ -88,7 +88,7 @@ impl MetaServer {
             );
             return Err(Status::invalid(why));
         }
-        let known = state.chunk_server(server);
+        let known = state.disks.get(server);
         let now = self.now();
         if let Some(other) = known.filter(|known| known.process == process && *known.address != **address)
             && self.with_registry(|registry| registry.is_taken(server, request.incarnation, now))
@@ -102,7 +102,7 @@ impl MetaServer {
         }
         let target = Address::new(address.as_str());
         let is_new = known.is_none_or(|known| known.process != process || *known.address != **address);
-        if is_wildcard(&target) || (is_new && state.authority().is_some()) {
+        if is_wildcard(&target) || (is_new && state.hosts.authority().is_some()) {
             self.hosts.connect_back(process, Some(server), &target).await?;
         }
         if is_new || known.is_some_and(|known| *known.rack != **rack || known.kind != kind) {
@@ -139,7 +139,7 @@ impl MetaServer {
         let heartbeat = self.with_registry(|registry| {
             for (report, damaged) in request.disks.iter().zip(damaged) {
                 let disk = ServerId(report.server);
-                let is_own = state.chunk_server(disk).is_some_and(|record| record.process == process);
+                let is_own = state.disks.get(disk).is_some_and(|record| record.process == process);
                 if is_own && record_report(&state, registry, report, damaged, now) {
                     known.push(disk);
                 }
@@ -148,10 +148,10 @@ impl MetaServer {
             registry.config().heartbeat
         });
         let heartbeat_ms = heartbeat.as_millis() as u64;
-        let is_informed =
-            request.revoked_count == state.revoked.len() as u64 && request.earlier_revocations.is_none();
+        let is_informed = request.revoked_count == state.hosts.revoked_table().len() as u64
+            && request.earlier_revocations.is_none();
         let revoked =
-            if is_informed { Vec::new() } else { state.revoked().map(ToString::to_string).collect() };
+            if is_informed { Vec::new() } else { state.hosts.revoked().map(ToString::to_string).collect() };
         let keys = (!known.is_empty()).then(|| self.common_keys(&handle, &state));
         let with_keys = |disk: ServerId| KnownDisk { server: disk.0, keys: self.disk_keys(&state, disk) };
         Ok(ChunkHeartbeatReply {
@@ -160,7 +160,7 @@ impl MetaServer {
             revoked_exports: self.revoked_exports.of(&state),
             keys,
             damage_round: self.with_registry(|registry| registry.damage_round(&state)),
-            generation: state.generation(),
+            generation: state.backups.generation(),
             settings: chunk_settings(&state),
             known: known.into_iter().map(with_keys).collect(),
             level: state.level().get().into(),
@@ -207,7 +207,7 @@ fn record_report(
 }
 
 fn record_damage(state: &State, registry: &mut Registry, part: PartId, server: ServerId, now: Instant) {
-    match state.slot_table().owner(part.slice.slot()) {
+    match state.layout.slot_table().owner(part.slice.slot()) {
         GroupId::ROOT => note_damaged(state, registry, now, part, server),
         owner => registry.relay_damage(owner, part, server),
     }
@@ -220,7 +220,7 @@ fn record_buckets(
     request: &ChunkHeartbeatRequest,
     now: Instant,
 ) -> Vec<ServerId> {
-    let mut records = request.disks.iter().filter_map(|report| state.chunk_server(ServerId(report.server)));
+    let mut records = request.disks.iter().filter_map(|report| state.disks.get(ServerId(report.server)));
     let Some(own) = records.find(|record| record.process.0 == request.process) else { return Vec::new() };
     let expires = now + registry.config().silent_after;
     let reports = registry.buckets.record(state, own.process, &own.address, &request.buckets, expires);
@@ -234,16 +234,16 @@ fn record_buckets(
 
 fn chunk_settings(state: &State) -> Option<ChunkSettings> {
     let settings = ChunkSettings {
-        repair_bytes_per_second: state.setting(Setting::RepairRate).unwrap_or(0),
-        scrub_bytes_per_second: state.setting(Setting::ScrubRate).unwrap_or(0),
-        repair_share_percent: state.setting(Setting::RepairShare).unwrap_or(0) as u32,
+        repair_bytes_per_second: state.settings.get(Setting::RepairRate).unwrap_or(0),
+        scrub_bytes_per_second: state.settings.get(Setting::ScrubRate).unwrap_or(0),
+        repair_share_percent: state.settings.get(Setting::RepairShare).unwrap_or(0) as u32,
     };
     (settings != ChunkSettings::default()).then_some(settings)
 }
 
 /// Sends a chunk server on to the other metadata servers, if it has followed the group that replaced this one.
 fn check_generation(state: &State, followed: u64) -> Result<(), Status> {
-    if followed <= state.generation() {
+    if followed <= state.backups.generation() {
         return Ok(());
     }
     probe!("a replaced group refuses a chunk server");

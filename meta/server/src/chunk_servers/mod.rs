@@ -93,7 +93,7 @@ impl MetaServer {
     ) -> Result<ChunkServersReply, Status> {
         let (_, view, state) = self.leading().await?;
         let principal = &call.claims()?.principal;
-        if principal.role() == Role::Mount && state.export(PrincipalId::of(principal)).is_none() {
+        if principal.role() == Role::Mount && state.exports.get(PrincipalId::of(principal)).is_none() {
             return Err(no_export(call));
         }
         let now = self.now();
@@ -115,10 +115,10 @@ impl MetaServer {
             at_risk: counts.at_risk,
             unavailable: counts.unavailable,
             lost: counts.lost,
-            garbage: state.garbage_count() as u64,
+            garbage: state.data.garbage_count() as u64,
             repaired: progress.repaired,
-            bytes: state.usage().stored,
-            bytes_dead: state.usage().dead,
+            bytes: state.data.usage().stored,
+            bytes_dead: state.data.usage().dead,
         });
         let disk_free = self.disk.total_and_free().map_or(0, |(_, free)| free);
         let inodes = self.known_groups.reports().inodes().saturating_add(state.inodes_count() as u64);
@@ -158,7 +158,8 @@ impl MetaServer {
         let handle = self.sessions.with_session((group, handle), session).await?;
         let (_, view, state) = self.leading_group(group, handle).await?;
         let requester = requester(call, None)?;
-        let is_registered = call.claims()?.principal.server().is_some_and(|server| state.has_disks(server));
+        let is_registered =
+            call.claims()?.principal.server().is_some_and(|server| state.disks.has_disks(server));
         if requester
             .as_ref()
             .is_some_and(|worker| !is_registered || Gate::of_session(&state, worker, session).is_none())
@@ -168,12 +169,12 @@ impl MetaServer {
         if call.claims()?.principal.server().is_some_and(|process| !state.admits_worker(process)) {
             return Ok((NextJobReply::default(), Body::Empty));
         }
-        let usage = state.usage();
+        let usage = state.data.usage();
         let (planner, term) = (self.tables(group).planner.clone(), view.answer.term);
         let (now, wall) = (self.now(), self.wall());
         // Mounts that write behind fill the rest of the inline budget within a worker's usual pause.
-        let is_urgent =
-            state.has_delegations() && state.inline_memory() > self.config.compaction.inline_bytes_urgent;
+        let is_urgent = state.delegations.has_any()
+            && state.data.inline_memory() > self.config.compaction.inline_bytes_urgent;
         let state_copy = state.clone();
         let classes = self.tables(group).with_registry(|registry| registry.classes.clone());
         let known_keys = self.keyring();

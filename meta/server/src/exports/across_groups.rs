@@ -61,7 +61,7 @@ impl Question for LookUp {
 
 impl LookUp {
     fn find_in(&self, state: &State) -> Result<Option<InodeId>, Status> {
-        if !state.owns(self.directory) {
+        if !state.layout.owns(self.directory) {
             return Err(changing());
         }
         Ok(state.find(self.directory, &self.name).ok().map(|(_, inode)| inode))
@@ -76,11 +76,11 @@ impl Question for RevokeExport {
         leader.refuse_root()?;
         let Self { id, map_index } = self;
         // A copy from an older state of the root group may be on its way.
-        if leader.state.export(id).is_some() || leader.state.map_index() < map_index {
+        if leader.state.exports.get(id).is_some() || leader.state.layout.map_index() < map_index {
             let command = GroupCommand::RevokeExport { principal: id.0, map_index };
             leader.handle.propose(CommandKind::Groups(command)).await?;
         }
-        Ok(leader.state.sessions_of(id).next().is_some())
+        Ok(leader.state.sessions.of_principal(id).next().is_some())
     }
 }
 
@@ -230,7 +230,7 @@ impl Leaders {
         name: &Name,
     ) -> Result<Option<InodeId>, Status> {
         let question = LookUp { directory, name: name.clone() };
-        match root.owner_of(directory) {
+        match root.layout.owner_of(directory) {
             GroupId::ROOT => question.find_in(root),
             group => self.ask(group, question).await,
         }

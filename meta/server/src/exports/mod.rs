@@ -64,14 +64,14 @@ impl MetaServer {
     pub(super) fn disk_keys(&self, state: &State, server: ServerId) -> Vec<Bytes> {
         // Until the first keys are committed, an unused one makes the server refuse every capability.
         let unused = || self.config.key_epoch.map(|_| [self.random_key(); 3]);
-        let keys = state.keys().map(|keys| keys.epoch_keys).or_else(unused).into_iter().flatten();
+        let keys = state.exports.keys().map(|keys| keys.epoch_keys).or_else(unused).into_iter().flatten();
         keys.map(|key| Bytes::copy_from_slice(&key.for_server(server).0)).collect()
     }
 
     /// What holds for the keys of all disks, without the keys.
     pub(super) fn common_keys(&self, handle: &FileServiceHandle, state: &State) -> ServerKeys {
         self.rotate_keys_if_due(handle, state);
-        let revoked = state.revoked_principals();
+        let revoked = state.exports.revoked_principals();
         let lifetime = self.config.key_epoch.map_or(Duration::MAX, |epoch| epoch.saturating_mul(2));
         ServerKeys {
             keys: Vec::new(),
@@ -83,7 +83,7 @@ impl MetaServer {
 
     fn rotate_keys_if_due(&self, handle: &FileServiceHandle, state: &State) {
         let Some(length) = self.config.key_epoch else { return };
-        let (epoch, now) = (state.keys().map_or(0, |keys| keys.epoch), self.now());
+        let (epoch, now) = (state.exports.keys().map_or(0, |keys| keys.epoch), self.now());
         let mut rotation = self.rotation.lock().unwrap_or_else(PoisonError::into_inner);
         if epoch > rotation.epoch {
             *rotation = Rotation { epoch, due: now + length };
@@ -147,7 +147,7 @@ fn page<'a>(
     is_listed: impl Fn(&ExportRecord) -> bool,
 ) -> Vec<&'a ExportRecord> {
     let after = after.parse::<Principal>().ok();
-    let mut records = Vec::from_iter(state.exports.iter().map(|(_, record)| record));
+    let mut records = Vec::from_iter(state.exports.records().iter().map(|(_, record)| record));
     records.retain(|record| Some(&record.export.principal) > after.as_ref() && is_listed(record));
     records.sort_unstable_by_key(|record| &record.export.principal);
     records.truncate(PAGE_EXPORTS_MAX);
@@ -157,11 +157,11 @@ fn page<'a>(
 /// A directory of a group that does not answer counts as existing.
 async fn status(server: &MetaServer, state: &State, record: &ExportRecord) -> ExportStatus {
     let export = &record.export;
-    let removed = match state.owner_of(export.root) {
+    let removed = match state.layout.owner_of(export.root) {
         GroupId::ROOT => state.attr(export.root).is_none(),
         owner => matches!(server.reach.climb_from(export, export.root, owner).await, Ok(Err(Refusal::Stale))),
     };
-    let sessions = state.sessions_of(PrincipalId::of(&export.principal)).count() as u64;
+    let sessions = state.sessions.of_principal(PrincipalId::of(&export.principal)).count() as u64;
     ExportStatus { export: Some(export.into()), sessions, revoked: record.revoked.is_some(), removed }
 }
 
@@ -175,20 +175,20 @@ impl Exports for ExportsService {
         let state = self.server.confirmed_state().await?.1;
         let root = resolve(&self.server, &state, &path).await?;
         if let Some(broker) = &broker
-            && !state.has_broker(broker)
+            && !state.hosts.has_broker(broker)
         {
             return Err(Status::invalid(format!(
                 "broker: is unknown or revoked; run `mooseng credential token {broker}`"
             )));
         }
         let wanted = Export { principal, root, path, rule, classes, broker };
-        if let Some(export) = state.export_named(&name) {
+        if let Some(export) = state.exports.named(&name) {
             if *export != (Export { principal: export.principal.clone(), ..wanted }) {
                 return Err(Status::invalid(format!("name: {name} has another export; revoke it first")));
             }
             return Ok(GrantExportReply { export: Some(export.into()) });
         }
-        if state.keys().is_none() {
+        if state.exports.keys().is_none() {
             self.propose(self.server.draw_key(1)).await?;
         }
         match self.propose(ExportCommand::Grant(wanted.clone())).await? {
@@ -214,7 +214,7 @@ impl Exports for ExportsService {
     ) -> Result<ListSecretsReply, Status> {
         let caller = &call.claims()?.principal;
         let state = self.server.confirmed_state().await?.1;
-        let Some(keys) = state.keys() else { return Ok(ListSecretsReply::default()) };
+        let Some(keys) = state.exports.keys() else { return Ok(ListSecretsReply::default()) };
         let may_see = |broker: &Principal| caller.role() == Role::Operator || broker == caller;
         let is_listed = |record: &ExportRecord| {
             record.revoked.is_none() && record.export.broker.as_ref().is_some_and(may_see)
@@ -230,11 +230,12 @@ impl Exports for ExportsService {
     async fn check_root(&self, _: Call, request: CheckRootRequest) -> Result<CheckRootReply, Status> {
         let directory = convert::inode("directory", request.directory)?;
         let state = self.server.confirmed_state().await?.1;
-        let catalog = state.catalog();
+        let catalog = state.snapshots.catalog();
         let is_root = catalog.of_root(directory).next().is_some()
             || catalog.schedules().any(|(root, _)| root == directory)
             || state
                 .exports
+                .records()
                 .iter()
                 .any(|(_, record)| record.revoked.is_none() && record.export.root == directory);
         Ok(CheckRootReply { is_root })
@@ -247,8 +248,8 @@ impl Exports for ExportsService {
     ) -> Result<RevokeExportReply, Status> {
         let principal = convert::mount_principal("principal", &request.principal)?;
         let (id, state) = (PrincipalId::of(&principal), self.server.confirmed_state().await?.1);
-        let (mut map_index, mut sessions) = (state.applied(), state.sessions_of(id).count() as u64);
-        if state.exports.get(&id).is_some_and(|record| record.revoked.is_none()) {
+        let (mut map_index, mut sessions) = (state.applied(), state.sessions.of_principal(id).count() as u64);
+        if state.exports.records().get(&id).is_some_and(|record| record.revoked.is_none()) {
             map_index =
                 self.server.group()?.propose(CommandKind::Export(ExportCommand::Revoke(principal))).await?.1;
         }

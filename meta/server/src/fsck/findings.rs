@@ -130,7 +130,7 @@ impl Findings {
             let faults: Vec<_> =
                 slice.faults.iter().map(|(index, fault)| format!("part {index} {fault}")).collect();
             let what = if kind.is_error() { "cannot be read" } else { "lack redundancy" };
-            let original = state.original_of(inode);
+            let original = state.undo.original_of(inode);
             let place = if state.is_hidden(inode) { " in the trash" } else { "" };
             let place = if original == inode { place } else { " in a snapshot" };
             self.add(
@@ -218,21 +218,21 @@ impl<'a> FileSearch<'a> {
         let extents = || state.extents().filter(|(inode, _)| !self.visited.contains(&inode.slot()));
         self.findings.add_files(state, extents(), &self.damaged);
         for (inode, extent) in extents() {
-            self.files.entry(extent.slice).and_modify(|file| *file = Some(state.original_of(inode)));
+            self.files.entry(extent.slice).and_modify(|file| *file = Some(state.undo.original_of(inode)));
         }
         self.visited.extend(state.owned_slots());
         self.volumes.extend(super::volume_slots(state));
         let listed = self.findings.listed.iter().map(|finding| finding.inode);
         let wanted: BTreeSet<InodeId> = listed.chain(self.files.values().copied()).flatten().collect();
-        for (directory, name, inode) in state.names() {
+        for (directory, name, inode) in state.namespace.names() {
             // A later group may have a finding for an inode whose name is here.
-            if inode.kind() == IdKind::Directory || wanted.contains(&inode) || !state.owns(inode) {
+            if inode.kind() == IdKind::Directory || wanted.contains(&inode) || !state.layout.owns(inode) {
                 self.names.insert(inode, (directory, name.into()));
             }
         }
-        for (directory, removed) in state.removed_names() {
+        for (directory, removed) in state.trash.removed_names() {
             let inode = removed.entry.inode();
-            if inode.kind() == IdKind::Directory || wanted.contains(&inode) || !state.owns(inode) {
+            if inode.kind() == IdKind::Directory || wanted.contains(&inode) || !state.layout.owns(inode) {
                 let view = if state.attr(directory).is_some() {
                     format!("{VIEWS_NAME}/trash/")
                 } else {

@@ -155,14 +155,14 @@ impl Groups {
             return Err(BackupError("slots keep moving during the check; run it again".into()));
         }
         let root = leader.fetch_state(GroupId::ROOT).await?;
-        self.waiting.extend(root.ready_groups().filter(|group| *group != GroupId::ROOT));
+        self.waiting.extend(root.layout.ready_groups().filter(|group| *group != GroupId::ROOT));
         Ok(root)
     }
 }
 
 /// The slots of all volumes. Each is in the root group, or has moved out of it.
 fn volume_slots(root: &State) -> impl Iterator<Item = Slot> {
-    let moved = root.slot_table().moved().map(|(slot, _)| slot);
+    let moved = root.layout.slot_table().moved().map(|(slot, _)| slot);
     root.owned_slots().chain(moved).filter(|slot| slot.volume().is_some())
 }
 
@@ -178,17 +178,18 @@ async fn check_parts(
     let mut groups = Groups::default();
     while !unchecked.is_empty() {
         let state = &groups.next(leader).await?;
-        if state.group() == GroupId::ROOT {
+        if state.layout.group() == GroupId::ROOT {
             addresses.extend(
                 state
-                    .chunk_servers()
+                    .disks
+                    .all()
                     .map(|(server, record)| (server, (Address::new(&*record.address), record.process))),
             );
         }
-        if state.group() == GroupId::ROOT && groups.rounds == 1 {
+        if state.layout.group() == GroupId::ROOT && groups.rounds == 1 {
             unchecked.extend(volume_slots(state));
         }
-        let slots = unchecked.iter().copied().filter(|slot| state.owns_slot(*slot)).collect();
+        let slots = unchecked.iter().copied().filter(|slot| state.layout.owns_slot(*slot)).collect();
         let table = Mutex::new(PartTable::new(state, &slots));
         let mut check = PartCheck { leader, state, addresses: &mut addresses, table, silent, slots };
         check.run(verify, report).await?;
@@ -216,8 +217,8 @@ impl PartCheck<'_> {
     async fn run(&mut self, verify: bool, report: &mut FsckReport) -> Result<(), BackupError> {
         // An image does not say who serves a bucket. The leader does, along with the location of any slice.
         let state = self.state;
-        let bucket = state.servers_with_parts().find(|server| server.is_bucket());
-        let object = bucket.and_then(|bucket| state.slices_on(bucket, None).next());
+        let bucket = state.data.servers_with_parts().find(|server| server.is_bucket());
+        let object = bucket.and_then(|bucket| state.data.slices_on(bucket, None).next());
         self.locate(object.as_slice()).await?;
         let listings: Vec<_> = self.addresses.keys().map(|server| self.list(*server, verify)).collect();
         stream::iter(listings).buffer_unordered(SERVERS_MAX).count().await;
@@ -231,7 +232,7 @@ impl PartCheck<'_> {
         let repaired = table.repaired(&damaged).into_iter().filter(|(part, _)| is_checked(part.slice));
         report
             .repaired
-            .extend(repaired.map(|(part, server)| (part, server, self.state.first_id(part.slice))));
+            .extend(repaired.map(|(part, server)| (part, server, self.state.data.first_id(part.slice))));
         report.damaged.extend(damaged.into_iter().filter(|slice| is_checked(slice.info.slice)));
         for (_, parts) in table.intact().filter(|(slice, _)| is_checked(*slice)) {
             report.slices += 1;
@@ -280,7 +281,7 @@ impl PartCheck<'_> {
     }
 
     async fn check_listed(&self, part: PartId, server: ServerId, verify: bool) {
-        let Some(info) = self.state.slice(part.slice) else { return };
+        let Some(info) = self.state.data.slice(part.slice) else { return };
         if !verify || self.verify(&info, part, server).await.is_none() {
             self.table().mark_intact(part);
         }
@@ -331,9 +332,12 @@ impl PartCheck<'_> {
             return Ok(BTreeMap::new());
         }
         if plant!("fsck-trusts-its-image", false, true) {
-            return Ok(slices.iter().filter_map(|id| Some((*id, (self.state.slice(*id)?, false)))).collect());
+            return Ok(slices
+                .iter()
+                .filter_map(|id| Some((*id, (self.state.data.slice(*id)?, false))))
+                .collect());
         }
-        let reply = self.leader.locate(self.state.group(), slices).await?;
+        let reply = self.leader.locate(self.state.layout.group(), slices).await?;
         for slot in reply.moved_slots.iter().filter_map(|slot| convert::slot("slot", *slot).ok()) {
             self.slots.remove(&slot);
         }
@@ -370,6 +374,6 @@ impl PartCheck<'_> {
             };
             faults.extend(fault.map(|fault| (index, fault)));
         }
-        DamagedSlice { first_id: self.state.first_id(info.slice), info, is_held, faults }
+        DamagedSlice { first_id: self.state.data.first_id(info.slice), info, is_held, faults }
     }
 }

@@ -79,7 +79,7 @@ fn bit(index: u8) -> u64 {
 
 impl PartTable {
     pub(super) fn new(state: &State, slots: &SlotSet) -> Self {
-        let mut slices = Vec::from_iter(state.slices_from(None).map(|info| (info.slice, 0)));
+        let mut slices = Vec::from_iter(state.data.slices_from(None).map(|info| (info.slice, 0)));
         slices.retain(|(slice, _)| slots.contains(&slice.slot()) && !state.is_remote(*slice));
         slices.sort_unstable();
         Self { slices, forged: BTreeSet::new(), damaged: BTreeSet::new() }
@@ -102,7 +102,7 @@ impl PartTable {
     pub(super) fn enter(&mut self, state: &State, server: ServerId, page: &[PartEntry]) -> Vec<PartId> {
         let mut listed = Vec::new();
         for entry in page {
-            let info = SliceId::from_raw(entry.slice).and_then(|slice| state.slice(slice));
+            let info = SliceId::from_raw(entry.slice).and_then(|slice| state.data.slice(slice));
             let (Some(info), Ok(index)) = (info, u8::try_from(entry.index)) else { continue };
             let part = PartId { slice: info.slice, index };
             if self.position(part.slice).is_none() || !is_assigned(state, part, server) {
@@ -154,7 +154,7 @@ impl PartTable {
     pub(super) fn suspects(&self, state: &State) -> Vec<SliceId> {
         let short = self
             .intact()
-            .filter(|(slice, parts)| state.slice(*slice).is_some_and(|info| *parts < info.parts.len()));
+            .filter(|(slice, parts)| state.data.slice(*slice).is_some_and(|info| *parts < info.parts.len()));
         short.map(|(slice, _)| slice).collect()
     }
 

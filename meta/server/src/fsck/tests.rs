@@ -41,15 +41,15 @@ fn each_defect_of_the_metadata_is_found_with_its_path() {
     let inner = mkdir(&mut state, outer, "inner");
     assert_eq!(lines(&state, &[]), [""; 0]);
 
-    state.inodes.change(&linked, |inode| inode.links = 2);
-    state.inodes.remove(&gone);
-    state.inodes.change(&short, |inode| inode.set_size(50));
-    state.live.remove(&slice);
+    state.namespace.change_inode(&linked, |inode| inode.links = 2);
+    state.namespace.remove_inode(gone);
+    state.namespace.change_inode(&short, |inode| inode.set_size(50));
+    state.data.lose_record(slice);
     // Moves `outer` into its own subdirectory.
     let (mut key, _) = state.find(InodeId::ROOT, &name("outer")).unwrap();
-    let entry = state.entries.remove(&key).unwrap();
+    let entry = state.namespace.remove_entry(&key).unwrap();
     key.directory = inner;
-    state.entries.insert(key, entry);
+    state.namespace.insert_entry(key, entry);
     let found = lines(&state, &[]);
     for (start, end) in [
         ("metadata /d/linked: ", "a file with 1 names has 2 links"),
@@ -77,7 +77,7 @@ fn faults_of_parts_are_grouped_by_file_server_and_backup() {
     let damaged = cases.map(|(file, is_held, faults)| {
         let file = create(&mut state, InodeId::ROOT, file);
         let slice = overwrite(&mut state, file);
-        DamagedSlice { info: state.slice(slice).unwrap(), first_id: slice, is_held, faults }
+        DamagedSlice { info: state.data.slice(slice).unwrap(), first_id: slice, is_held, faults }
     });
     let expected = [
         "unreadable /lost: 100 bytes cannot be read; at offset 0, part 0 is damaged on server 1, part 1 is on server \
@@ -117,7 +117,7 @@ fn a_verified_part_with_other_contents_is_damaged() {
     let (mut state, file) = with_file();
     let slice = overwrite(&mut state, file);
     let [committed, forged] = [1, 2].map(|byte| {
-        let mut info = state.slice(slice).unwrap();
+        let mut info = state.data.slice(slice).unwrap();
         info.digest = Some(SliceDigest([byte; _]));
         info
     });

@@ -38,7 +38,7 @@ fn no_such_group(group: GroupId) -> Status {
 
 /// How many groups a balancer moves at once.
 fn steps_max(root: &State) -> usize {
-    root.groups().count().div_ceil(16)
+    root.layout.groups().count().div_ceil(16)
 }
 
 impl Leaders {
@@ -60,10 +60,11 @@ impl LayoutService {
     /// Creates a group unless it exists. Only the root group's leader can.
     pub(super) async fn add_group(&self, group: GroupId, nonce: u64) -> Result<AddGroupReply, Status> {
         let (_, _, state) = self.confirmed(GroupId::ROOT).await?;
-        let groups = state.last_group().0;
+        let groups = state.layout.last_group().0;
         if group.0 <= groups {
-            let ready = state.ready_groups().any(|ready| ready == group) || state.is_removed(group);
-            return Ok(AddGroupReply { groups, ready, taken: !state.is_added_by(group, nonce) });
+            let ready =
+                state.layout.ready_groups().any(|ready| ready == group) || state.layout.is_removed(group);
+            return Ok(AddGroupReply { groups, ready, taken: !state.layout.is_added_by(group, nonce) });
         }
         if group.0 > GROUPS_MAX {
             return Err(Status::invalid(format!(

@@ -34,8 +34,8 @@ pub(crate) fn cover_all_slots<'a, T: 'a>(
     shares: impl IntoIterator<Item = &'a Share<T>>,
 ) -> bool {
     let others = BTreeSet::from_iter(shares.into_iter().flat_map(|share| &share.slots));
-    listed_slots(root.slot_table())
-        .all(|slot| root.slot_table().owner(slot) == GroupId::ROOT || others.contains(&slot))
+    listed_slots(root.layout.slot_table())
+        .all(|slot| root.layout.slot_table().owner(slot) == GroupId::ROOT || others.contains(&slot))
 }
 
 /// Turns the failure of another group into one after which a client stays with this leader.

@@ -59,7 +59,7 @@ async fn follow_sessions(server: Arc<MetaServer>) {
     for round in 0.. {
         sleep(&server.env, FOLLOW_PAUSE).await;
         for led in server.copy_due_groups(round).await {
-            let from = cursors.entry(led.state.group()).or_insert(SessionId(0));
+            let from = cursors.entry(led.state.layout.group()).or_insert(SessionId(0));
             server.sessions.end_sessions(&led, from).await;
         }
     }

@@ -138,7 +138,7 @@ impl MetaServer {
         let now = self.now();
         for batch in led.chunks(REPORTS_MAX).chain(alone) {
             let groups = batch.iter().map(|LedGroup { view, state, .. }| GroupReport {
-                survey: Some(group_survey(state.group(), self.identity.server, view)),
+                survey: Some(group_survey(state.layout.group(), self.identity.server, view)),
                 records: state.records_count() as u64,
                 inodes: state.inodes_count() as u64,
                 weight: Some(self.weigh(state)),
@@ -146,9 +146,9 @@ impl MetaServer {
                 trash_owner_bytes: GroupTrash::of(state, self.wall()).owner_bytes,
                 is_deleting: is_deleting(state),
                 has_backlog: self
-                    .tables(state.group())
+                    .tables(state.layout.group())
                     .with_progress(|progress| now < progress.backlog_until),
-                awaited_sessions: self.known_groups.reports().awaited(state.group()),
+                awaited_sessions: self.known_groups.reports().awaited(state.layout.group()),
             });
             let reports = GroupReports {
                 generation: self.known_groups.generation(),

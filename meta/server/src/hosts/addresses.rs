@@ -67,7 +67,7 @@ impl HostsService {
         let path = &self.config.process.data_path;
         let own = Principal::meta(self.identity.server);
         let is_new = !path.is_empty()
-            && self.copy_root().await.is_some_and(|(_, state)| state.data_path(&own) != path);
+            && self.copy_root().await.is_some_and(|(_, state)| state.hosts.data_path(&own) != path);
         if is_new { path.clone() } else { String::new() }
     }
 

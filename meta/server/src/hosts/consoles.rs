@@ -136,7 +136,7 @@ impl Consoles for ConsolesService {
             || Status::invalid("token: is unknown, used or has expired; run `mooseng console login` again");
         let hash = TokenSecret(convert::nonce("secret", &request.secret)?).hash();
         let (view, state) = self.server.confirmed_state().await?;
-        let grant = &state.tokens.get(&hash).ok_or_else(refused)?.grant;
+        let grant = &state.hosts.tokens().get(&hash).ok_or_else(refused)?.grant;
         let user = match grant {
             Grant::SignIn(user) => user,
             Grant::Brokered { user, .. } if user.role() != Role::Mount => user,

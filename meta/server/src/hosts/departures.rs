@@ -30,10 +30,10 @@ pub(crate) async fn finish_departures(server: Arc<MetaServer>) {
 /// Revokes a host only once the group needs nothing from it: refusing a voter could cost the quorum.
 async fn round(server: &MetaServer) -> Result<(), Status> {
     let (_, view, state) = server.leading().await?;
-    for (number, host) in state.hosts().filter(|(_, host)| host.stage == Stage::Leaving) {
+    for (number, host) in state.hosts.all().filter(|(_, host)| host.stage == Stage::Leaving) {
         let mut is_empty = true;
-        for chunk in host.chunk_servers().filter(|chunk| state.chunk_server(*chunk).is_some()) {
-            if !state.server_mode(chunk).is_draining() {
+        for chunk in host.chunk_servers().filter(|chunk| state.disks.get(*chunk).is_some()) {
+            if !state.disks.mode(chunk).is_draining() {
                 server.drains.change_mode(chunk, ModeChange::Drain(Drain::KeepSpread)).await?;
             }
             // The operator takes the removal as the sign that the next host may go.

@@ -72,7 +72,9 @@ impl Founding {
             env.authority().create_authority(cluster, Validity::starting(start, AUTHORITY_LIFETIME))?;
         let sealed_key = env.authority().seal(&master_key, &authority.key.0)?;
         let mut state = State::of_group(state, FIRST_GROUP, groups);
-        state.found_authority(AuthorityRecord { certificate: authority.certificate.clone(), sealed_key });
+        state
+            .hosts
+            .found_authority(AuthorityRecord { certificate: authority.certificate.clone(), sealed_key });
         Ok(Self {
             cluster,
             master_key,
@@ -94,7 +96,7 @@ impl Founding {
     ) -> Result<(ServerId, Principal), MetaServerError> {
         let number = hosts::add_host(&mut self.state, host, metadata.is_some(), random_bytes(&mut self.rng))?;
         self.voters.extend(metadata.map(|address| (ReplicaId(number.0), number, address)));
-        Ok((number, self.state.host(number).expect("the host was added").principal(number)))
+        Ok((number, self.state.hosts.get(number).expect("the host was added").principal(number)))
     }
 
     /// Returns the number of the disk's chunk server.
@@ -109,7 +111,7 @@ impl Founding {
         let time = self.env.clock().wall();
         self.state.apply_keys(time, &command);
         let version =
-            self.state.key_after(&KeyName::default(), None).expect("a new cluster has space for a key");
+            self.state.keys.key_after(&KeyName::default(), None).expect("a new cluster has space for a key");
         self.state.apply_keys(time, &KeyCommand::Activate { version, rewrites: false });
         Ok(())
     }

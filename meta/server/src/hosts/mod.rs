@@ -71,11 +71,11 @@ impl HostsService {
     async fn record_certificate(&self, state: &State, certificate: &Bytes) -> Result<(), Status> {
         let claims = self.env.authority().read(&Certificate(certificate.clone())).map_err(invalid)?;
         let principal = claims.principal;
-        if principal.role().is_server() || state.host_of(&principal).is_some() {
+        if principal.role().is_server() || state.hosts.host_of(&principal).is_some() {
             return Ok(());
         }
         let expires = claims.validity.not_after;
-        self.commit_hosts(HostCommand::Certify { principal, expires, steps: state.rotation().steps })
+        self.commit_hosts(HostCommand::Certify { principal, expires, steps: state.hosts.rotation().steps })
             .await
             .map(drop)
     }
@@ -110,11 +110,11 @@ fn refuse_sign_in(caller: &Claims) -> Result<(), Status> {
 /// a metadata host is an operator's, so a chunk server must not get it.
 fn may_renew(state: &State, caller: &Principal, subject: &Principal) -> bool {
     let is_own_host =
-        || state.host_of(caller).is_some_and(|(number, host)| host.principal(number) == *subject);
+        || state.hosts.host_of(caller).is_some_and(|(number, host)| host.principal(number) == *subject);
     let renewer = if subject.role() == Role::Operator { Role::Meta } else { Role::Chunk };
-    let lacks_export = caller.role() == Role::Mount && state.export(PrincipalId::of(caller)).is_none();
-    !state.is_revoked(caller)
-        && !state.is_unlisted(caller)
+    let lacks_export = caller.role() == Role::Mount && state.exports.get(PrincipalId::of(caller)).is_none();
+    !state.hosts.is_revoked(caller)
+        && !state.hosts.is_unlisted(caller)
         && !lacks_export
         && (caller == subject || (caller.role() == renewer && is_own_host()))
 }
@@ -123,7 +123,7 @@ fn host_status(state: &State, number: ServerId, host: &HostRecord) -> HostStatus
     let disks = host.disks.iter().map(|(name, server)| HostDisk {
         name: name.to_string(),
         server: server.0,
-        unregistered: state.chunk_server(*server).is_none() && !state.server_mode(*server).is_retired,
+        unregistered: state.disks.get(*server).is_none() && !state.disks.mode(*server).is_retired,
     });
     HostStatus {
         number: number.0,
@@ -131,7 +131,7 @@ fn host_status(state: &State, number: ServerId, host: &HostRecord) -> HostStatus
         rack: host.rack.to_string(),
         address: host.address.to_string(),
         metadata: host.metadata,
-        metadata_path: state.data_path(&Principal::meta(number)).to_owned(),
+        metadata_path: state.hosts.data_path(&Principal::meta(number)).to_owned(),
         disks: disks.collect(),
         stage: match host.stage {
             Stage::Member => HostStage::Member,
@@ -150,7 +150,7 @@ impl Hosts for HostsService {
         let host = request.host.map(NewHost::try_from).transpose()?;
         let (view, state) = self.confirmed_state().await?;
         // A stranger gets no further than this, and so causes no log entry.
-        let grant = &state.tokens.get(&hash).ok_or(HostRefusal::UnknownToken)?.grant;
+        let grant = &state.hosts.tokens().get(&hash).ok_or(HostRefusal::UnknownToken)?.grant;
         let client = host.is_none().then(|| client_of(grant, &request.role)).transpose()?;
         let signer = self.signer(&view, &state).await?;
         let command = HostCommand::UseToken { hash, joiner, host };
@@ -177,7 +177,8 @@ impl Hosts for HostsService {
             return Ok(reply);
         }
         let (_, state) = self.group()?.copy().await?;
-        let host = state.host(number).ok_or(Status::new(Code::Uncertain, "this replica was replaced"))?;
+        let host =
+            state.hosts.get(number).ok_or(Status::new(Code::Uncertain, "this replica was replaced"))?;
         reply.certificate = signer.sign(host.principal(number), request.request)?;
         if host.metadata {
             reply.meta_certificate = signer.sign(Principal::meta(number), request.meta_request)?;
@@ -191,7 +192,7 @@ impl Hosts for HostsService {
         refuse_sign_in(call.claims()?)?;
         let (view, state) = self.confirmed_state().await?;
         let caller = &call.claims()?.principal;
-        let Some((host, _)) = state.host_of(caller) else {
+        let Some((host, _)) = state.hosts.host_of(caller) else {
             return Err(Status::new(
                 Code::Denied,
                 format!("{caller} is no host; use the host's own credential"),
@@ -291,7 +292,7 @@ impl Hosts for HostsService {
         };
         if let HostCommand::Revoke { principal } = &command
             && !request.force
-            && self.confirmed_state().await?.1.is_stranger(principal)
+            && self.confirmed_state().await?.1.hosts.is_stranger(principal)
         {
             let why = format!(
                 "principal: no token for {principal} is recorded; check the spelling, or pass --force"
@@ -316,14 +317,14 @@ impl Hosts for HostsService {
 
     async fn list_hosts(&self, _: Call, request: ListHostsRequest) -> Result<ListHostsReply, Status> {
         let (_, state) = self.confirmed_state().await?;
-        let page = state.hosts().filter(|(number, _)| number.0 > request.after).take(PAGE_HOSTS_MAX);
+        let page = state.hosts.all().filter(|(number, _)| number.0 > request.after).take(PAGE_HOSTS_MAX);
         Ok(ListHostsReply { hosts: page.map(|(number, host)| host_status(&state, number, host)).collect() })
     }
 
     async fn remove_host(&self, _: Call, request: RemoveHostRequest) -> Result<RemoveHostReply, Status> {
         let (host, (_, state)) = (ServerId(request.host), self.confirmed_state().await?);
         let metadata: Vec<_> =
-            state.member_hosts().filter(|(_, host)| host.metadata).map(|(number, _)| number).collect();
+            state.hosts.members().filter(|(_, host)| host.metadata).map(|(number, _)| number).collect();
         if metadata.len() == 3 && metadata.contains(&host) && !request.force {
             let why = "host: without it, only one metadata server would vote; use `mooseng node replace`, or --force";
             return Err(Status::invalid(why));

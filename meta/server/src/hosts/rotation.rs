@@ -74,7 +74,7 @@ impl HostsService {
         if self.file_for_rotation().is_none() {
             return Err(Status::new(Code::Unimplemented, NO_STORE));
         }
-        if state.rotation_stage() == RotationStage::Idle {
+        if state.hosts.rotation_stage() == RotationStage::Idle {
             let (next, sealed_master_key) = self.signer(&view, &state).await?.successor()?;
             self.commit_hosts(HostCommand::BeginRotation { steps, next, sealed_master_key }).await?;
         }
@@ -88,15 +88,15 @@ impl HostsService {
         let (_, view, state) = self.leading().await?;
         let version = state.authorities().map_or(0, |authorities| authorities.version);
         lock(&self.authority.progress).observe(view.answer.term, version, self.now());
-        let steps = state.rotation().steps;
+        let steps = state.hosts.rotation().steps;
         if state.keys_to_reseal().next().is_some() {
             return self.keys.reseal_keys(&state).await;
         }
-        if state.rotation_stage() == RotationStage::Reissuing {
+        if state.hosts.rotation_stage() == RotationStage::Reissuing {
             self.spread_master_key(&view, steps).await;
         }
         // The last step deletes the new master key from the state. After a restore, no file may have that key yet.
-        if state.rotation_stage() == RotationStage::Dropping && self.has_old_master_key(&state) {
+        if state.hosts.rotation_stage() == RotationStage::Dropping && self.has_old_master_key(&state) {
             self.save_master_key(steps, false).await?;
         }
         let now = self.now();
@@ -121,6 +121,7 @@ impl HostsService {
     fn has_old_master_key(&self, state: &State) -> bool {
         let stored = self.master_keys();
         state
+            .hosts
             .open_authority(self.env.authority(), &stored)
             .is_ok_and(|(_, current)| !stored.contains(&current))
     }
@@ -142,7 +143,7 @@ impl HostsService {
     /// Fails unless every metadata server has only the current master key afterwards.
     pub(crate) async fn forget_master_keys(&self) -> Result<(), Status> {
         let (view, state) = self.confirmed_state().await?;
-        let request = &SaveMasterKeyRequest { steps: state.rotation().steps, forget: true };
+        let request = &SaveMasterKeyRequest { steps: state.hosts.rotation().steps, forget: true };
         let deadline = self.now() + SAVE_TIMEOUT;
         let mut calls = Vec::new();
         for (_, member) in view.answer.members.iter() {
@@ -163,17 +164,19 @@ impl HostsService {
     pub(super) async fn save_master_key(&self, steps: u64, forget: bool) -> Result<(), Status> {
         let saving = self.authority.saving.clone().lock_owned().await;
         let (_, state) = self.group()?.copy().await?;
-        if state.rotation().steps < steps {
+        if state.hosts.rotation().steps < steps {
             return Err(Status::unavailable("its replica lags behind"));
         }
-        if forget && (state.rotation().steps != steps || state.rotation_stage() != RotationStage::Idle) {
+        if forget
+            && (state.hosts.rotation().steps != steps || state.hosts.rotation_stage() != RotationStage::Idle)
+        {
             return Err(Status::unavailable("another rotation has begun"));
         }
         let stored = self.master_keys();
         let Some(file) = self.file_for_rotation() else {
             return Err(Status::unavailable(NO_STORE));
         };
-        let opened = state.open_authority(self.env.authority(), &stored);
+        let opened = state.hosts.open_authority(self.env.authority(), &stored);
         let (_, new) = opened
             .map_err(|why| Status::unavailable(format!("{why}; restart it with the current master.key")))?;
         if stored.contains(&new) && (!forget || stored.len() == 1) {
@@ -229,14 +232,15 @@ impl HostsService {
         view: &GroupView,
         state: &State,
     ) -> Result<RotationStatusReply, Status> {
-        let signing = &state.authority().ok_or_else(super::signer::no_authority)?.certificate;
+        let signing = &state.hosts.authority().ok_or_else(super::signer::no_authority)?.certificate;
         let fingerprint = Bytes::copy_from_slice(&self.env.authority().fingerprint(signing).0);
-        let (record, awaited) = (state.rotation(), lock(&self.authority.progress).awaited(state));
+        let (record, awaited) = (state.hosts.rotation(), lock(&self.authority.progress).awaited(state));
         // Without a master key, no task takes the next step.
-        let stuck = (self.config.master_keys.is_empty() && state.rotation_stage() != RotationStage::Idle)
+        let stuck = (self.config.master_keys.is_empty()
+            && state.hosts.rotation_stage() != RotationStage::Idle)
             || lock(&self.authority.progress).is_stuck(state, view.answer.term, self.now());
         let member = |(principal, reason): (Principal, String)| AwaitedMember {
-            host: state.host_of(&principal).map(|(_, host)| host.name.to_string()).unwrap_or_default(),
+            host: state.hosts.host_of(&principal).map(|(_, host)| host.name.to_string()).unwrap_or_default(),
             principal: principal.to_string(),
             reason,
         };

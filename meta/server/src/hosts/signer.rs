@@ -156,7 +156,7 @@ pub(super) fn no_authority() -> Status {
 impl HostsService {
     pub(super) async fn signer(&self, view: &GroupView, state: &State) -> Result<Signer<'_>, Status> {
         let own = self.identity.server.0;
-        state.authority().ok_or_else(no_authority)?;
+        state.hosts.authority().ok_or_else(no_authority)?;
         let unusable = |why: &str| {
             Status::unavailable(format!(
                 "metadata server {own}: {why}; copy master.key from another metadata host, and restart it"
@@ -167,7 +167,7 @@ impl HostsService {
             return Err(unusable("has no master key"));
         }
         let (authority, master_key) =
-            state.open_authority(self.env.authority(), &stored).map_err(|error| unusable(&error.0))?;
+            state.hosts.open_authority(self.env.authority(), &stored).map_err(|error| unusable(&error.0))?;
         let now = self.wall();
         if self.confirmed_time(view, now).await.is_none() {
             probe!("no voter confirms the leader's clock");

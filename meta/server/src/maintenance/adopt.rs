@@ -14,7 +14,7 @@ impl MaintenanceRound<'_> {
     /// Assigns strays to their server if the assigned part is gone. If time runs out, returns the last part that was
     /// checked.
     pub(super) async fn adopt_strays(&self, server: ServerId, strays: &[ListedPart]) -> Option<PartId> {
-        if self.state.generation() == 0 {
+        if self.state.backups.generation() == 0 {
             return None;
         }
         let config = &self.server.config.maintenance;
@@ -30,7 +30,7 @@ impl MaintenanceRound<'_> {
     }
 
     async fn adopt(&self, part: PartId, server: ServerId) {
-        let Some(slice) = self.state.slice(part.slice) else { return };
+        let Some(slice) = self.state.data.slice(part.slice) else { return };
         let Some(&source) = slice.parts.get(usize::from(part.index)) else { return };
         if !self.is_gone(part, source).await {
             return;
@@ -48,7 +48,7 @@ impl MaintenanceRound<'_> {
 
     /// Is the part missing or damaged on this server, or the server lost?
     async fn is_gone(&self, part: PartId, server: Option<ServerId>) -> bool {
-        let Some(server) = server.filter(|server| self.state.chunk_server(*server).is_some()) else {
+        let Some(server) = server.filter(|server| self.state.disks.get(*server).is_some()) else {
             return true;
         };
         match self.tables.with_registry(|registry| registry.liveness(server, self.now())) {

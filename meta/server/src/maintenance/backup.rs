@@ -12,7 +12,7 @@ impl MaintenanceRound<'_> {
     /// Aborts the running backup if its image has been closed for a while. After an election it is open on another
     /// server, and the backup has that long to finish.
     pub(super) async fn abort_abandoned_backup(&self, unattended: &mut Option<(u64, Instant)>) {
-        let running = self.state.running_backup().filter(|index| !self.tables.images().has_index(*index));
+        let running = self.state.backups.running().filter(|index| !self.tables.images().has_index(*index));
         let earlier = unattended.filter(|(index, _)| Some(*index) == running);
         *unattended = earlier.or(running.map(|index| (index, self.now())));
         let Some((index, since)) = *unattended else { return };
@@ -26,12 +26,12 @@ impl MaintenanceRound<'_> {
     /// Aborts an abandoned restore point, and releases the oldest ones if the disks are nearly full.
     pub(super) async fn release_points(&self) {
         let propose = |step| self.handle.propose(CommandKind::Backup(BackupCommand::Point(step)));
-        if let Some(number) = self.state.abandoned_point(self.server.wall()) {
+        if let Some(number) = self.state.backups.abandoned_point(self.server.wall()) {
             let _ = propose(PointCommand::Abort { number }).await;
         }
         let config = &self.server.config.maintenance;
         let delay = config.grace + DELAY_ROUNDS * config.pause;
-        let points = Vec::from_iter(self.state.points().map(|(number, _)| number));
+        let points = Vec::from_iter(self.state.backups.points().map(|(number, _)| number));
         let count = self
             .tables
             .with_registry(|registry| registry.trash.points_to_release(points.len(), delay, self.now()));
@@ -45,7 +45,7 @@ impl MaintenanceRound<'_> {
     /// Only for the root group. The others do this when they follow it.
     pub(super) async fn end_backups(&self) {
         let held = self.state.held_backups();
-        if self.state.has_ended_backups(&held) {
+        if self.state.backups.has_ended(&held) {
             let _ = self.handle.propose(CommandKind::Groups(GroupCommand::EndBackups(held))).await;
         }
     }

@@ -20,9 +20,9 @@ pub(super) struct GarbageTask {
 impl MaintenanceRound<'_> {
     pub(super) fn start_garbage(&self) {
         let Some(mut task) = self.leadership.garbage_task.try_lock_owned() else { return };
-        if self.state.garbage_count() == 0 {
+        if self.state.data.garbage_count() == 0 {
             task.collector = GarbageCollector::default();
-            if self.state.held_count() == 0 {
+            if self.state.data.held_count() == 0 {
                 return;
             }
         }
@@ -40,7 +40,7 @@ impl MaintenanceRound<'_> {
 
     /// Checks one batch of held slices, if a backup has ended or slots have arrived. Returns whether more wait.
     async fn free_held_slices(&self, task: &mut GarbageTask) -> bool {
-        let current = (self.state.backups_ended_at(), self.state.slot_gains());
+        let current = (self.state.backups.ended_at(), self.state.layout.slot_gains());
         if task.next_held.is_none() && task.checked.replace(current) == Some(current) {
             return false;
         }

@@ -24,7 +24,7 @@ pub(crate) fn listed_parts(state: &State, reply: &InventoryReply) -> Vec<ListedP
         let slice = convert::slice("inventory.slice", entry.slice).ok()?;
         let part = PartId { slice, index: convert::part_index("inventory.index", entry.index).ok()? };
         // The listing of a bucket has no content IDs.
-        let is_object = state.live.get(&slice).is_some_and(|live| live.format().in_bucket);
+        let is_object = state.data.live().get(&slice).is_some_and(|live| live.format().in_bucket);
         let damaged = entry.damaged
             || inventory::has_wrong_length(state, part, entry.length)
             || (!is_object && inventory::has_wrong_content(state, part, &entry.content_id));
@@ -89,7 +89,7 @@ impl MaintenanceRound<'_> {
     /// The slots whose digests differ, and those in which a damaged or missing part may be back.
     async fn slots_to_list(&self, server: ServerId) -> Option<BTreeSet<Slot>> {
         let request =
-            SummarizeRequest::new(server, self.state.owned_slots(), self.state.parts_digest(server));
+            SummarizeRequest::new(server, self.state.owned_slots(), self.state.data.parts_digest(server));
         let reply = self.client(server)?.summarize(&request, self.deadline(server)).await.ok()?;
         let mut slots = self.tables.with_registry(|registry| registry.faulty_slots(server));
         if !reply.agrees {

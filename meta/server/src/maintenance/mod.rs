@@ -158,7 +158,7 @@ pub(super) async fn run(server: Arc<MetaServer>, group: GroupId) {
         round.start_listings();
         round.start_repair();
         server.history.maintain_snapshots(round.handle, &round.state, term);
-        if round.state.may_delete_parts() {
+        if round.state.backups.may_delete_parts() {
             round.start_garbage();
             round.start_strays();
         }
@@ -200,7 +200,7 @@ impl MaintenanceRound<'_> {
 
     /// Runs a job that visits one batch of slices.
     async fn compute<T: Send + 'static>(&self, job: impl FnOnce(&State) -> T + Send + 'static) -> T {
-        let slices = self.state.live.len().min(self.server.config.maintenance.slices_max);
+        let slices = self.state.data.live().len().min(self.server.config.maintenance.slices_max);
         if slices <= INLINE_SLICES_MAX {
             return job(&self.state);
         }
@@ -216,7 +216,7 @@ impl MaintenanceRound<'_> {
         if server.is_bucket() {
             return self.server_of_bucket(server).is_some();
         }
-        self.state.chunk_server(server).is_some()
+        self.state.disks.get(server).is_some()
             && self.tables.with_registry(|registry| registry.liveness(server, self.now()))
                 == ServerLiveness::Alive
     }
@@ -226,7 +226,7 @@ impl MaintenanceRound<'_> {
             let (process, address) = self.server_of_bucket(server)?;
             return Some(ChunkClient::new(self.server.channels.to_server(&address, process)));
         }
-        let record = self.state.chunk_server(server)?;
+        let record = self.state.disks.get(server)?;
         Some(ChunkClient::new(
             self.server.channels.to_server(&Address::new(record.address.to_string()), record.process),
         ))
@@ -251,7 +251,7 @@ impl MaintenanceRound<'_> {
     async fn end_abandoned_seals(&self) {
         let Some(_idle) = self.tables.changing_modes.try_lock() else { return };
         let change = ModeChange::Unseal { map_index: self.state.applied() };
-        let sealed = self.state.server_modes().filter(|(_, mode)| mode.sealed != 0);
+        let sealed = self.state.disks.modes().filter(|(_, mode)| mode.sealed != 0);
         for server in sealed.map(|(server, _)| server).collect::<Vec<_>>() {
             // If the proposal fails, the next round repeats it.
             let _ = self.handle.propose(CommandKind::ServerMode { server, change }).await;
@@ -260,13 +260,13 @@ impl MaintenanceRound<'_> {
 
     /// Deletes parts on a server. Returns whether it has replied.
     async fn delete(&self, server: ServerId, parts: &[PartId], mark: Option<RebuildMark>) -> bool {
-        if !self.state.may_delete_parts() {
+        if !self.state.backups.may_delete_parts() {
             return false;
         }
         let Some(client) = self.client(server) else { return false };
         let parts = parts.iter().map(|part| name(*part)).collect();
         let request =
-            DeletePartsRequest { server: server.0, parts, mark, generation: self.state.generation() };
+            DeletePartsRequest { server: server.0, parts, mark, generation: self.state.backups.generation() };
         client.delete(&request, self.deadline(server)).await.is_ok()
     }
 

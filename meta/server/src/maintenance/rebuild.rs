@@ -44,12 +44,12 @@ impl MaintenanceRound<'_> {
 
     async fn rebuild_and_commit(&self, order: &Order, urgency: u32, wait_ms_max: u32) -> Option<bool> {
         let Some(client) = self.client(order.target) else { return Some(false) };
-        let process = self.state.chunk_server(order.target).map_or(order.target, |record| record.process);
+        let process = self.state.disks.get(order.target).map_or(order.target, |record| record.process);
         let target = PrincipalId::of(&Principal::chunk(process));
         let source = |(index, server): &(u8, ServerId)| {
             let access = PartAccess { slice: order.slice.slice, server: *server, right: PartRight::Read };
-            let capability = self.state.keys().map_or(0, |keys| keys.capability(target, access));
-            self.state.chunk_server(*server).map(|record| PartSource {
+            let capability = self.state.exports.keys().map_or(0, |keys| keys.capability(target, access));
+            self.state.disks.get(*server).map(|record| PartSource {
                 index: u32::from(*index),
                 address: record.address.to_string(),
                 process: record.process.0,

@@ -69,7 +69,8 @@ impl MaintenanceRound<'_> {
         task.failures.record(&late.orders, &late.succeeded, now);
         task.failures.expire(now);
         let registry = self.tables.with_registry(|registry| registry.clone());
-        let slices_max = config.repair_slices_max.min(SCORES_MAX / self.state.chunk_servers.len().max(1));
+        let slices_max =
+            config.repair_slices_max.min(SCORES_MAX / self.state.disks.chunk_servers().len().max(1));
         let known = Arc::new(Knowledge { registry, failures: task.failures.clone(), now, slices_max });
         let from = task.pass.begin_batch(repair::lost_servers(&self.state, &known.registry, now));
         let mut plan = self.plan_repairs(&mut task.crowding, known.clone(), from).await;
@@ -137,7 +138,7 @@ impl MaintenanceRound<'_> {
         if !task.pass.is_idle() || !task.window.is_empty() {
             return None;
         }
-        let from = task.rebalance.begin_batch(self.state.running_rebalance()?);
+        let from = task.rebalance.begin_batch(self.state.disks.running_rebalance()?);
         let job = move |state: &State| {
             repair::plan_rebalance(state, &known.registry, &known.failures, known.now, from, known.slices_max)
         };

@@ -98,7 +98,7 @@ impl MaintenanceRound<'_> {
     /// Is the slice complete without this stray part? Its servers verify their parts, because known damage is
     /// forgotten when a server or the leader restarts. A good stray replaces a bad part.
     async fn is_redundant(&self, part: PartId, server: ServerId) -> bool {
-        let Some(slice) = self.state.slice(part.slice) else { return false };
+        let Some(slice) = self.state.data.slice(part.slice) else { return false };
         let found = join_all((0..).zip(&slice.parts).map(|(index, server)| {
             let part = PartId { index, ..part };
             async move { self.verify_part(part, (*server)?).await }

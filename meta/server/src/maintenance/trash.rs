@@ -29,10 +29,10 @@ impl MaintenanceRound<'_> {
     /// Only for the root group.
     pub(super) fn limit_trash(&self) {
         let config = &self.server.config.maintenance;
-        let servers = self.state.chunk_servers().map(|(server, _)| server);
+        let servers = self.state.disks.all().map(|(server, _)| server);
         let servers = Vec::from_iter(servers.filter(|server| self.is_alive(*server)));
         let parts =
-            self.state.class_totals().map(|(class, _)| usize::from(class.parts())).fold(2, usize::max);
+            self.state.data.class_totals().map(|(class, _)| usize::from(class.parts())).fold(2, usize::max);
         let now = self.now();
         self.tables.with_registry(|registry| {
             let spaces = servers.iter().map(|server| registry.space(*server));
@@ -45,7 +45,7 @@ impl MaintenanceRound<'_> {
     }
 
     pub(super) fn start_purge(&self, view: GroupView) {
-        if self.state.trash_total().records == 0 {
+        if self.state.trash.total().records == 0 {
             return;
         }
         let Some(task) = self.leadership.purge_task.try_lock_owned() else { return };
@@ -67,7 +67,7 @@ impl MaintenanceRound<'_> {
     async fn purge(&self, view: &GroupView) -> bool {
         let entry_bytes_max = self.server.config.driver.group.entry_bytes_max();
         let items_max = (entry_bytes_max / ITEM_BYTES_MAX).clamp(1, limit!(PURGE_ITEMS_MAX, 4));
-        let expired = Vec::from_iter(self.state.expired_trash(self.state.clock()).take(items_max));
+        let expired = Vec::from_iter(self.state.trash.expired(self.state.clock()).take(items_max));
         if expired.is_empty() {
             self.log_time().await;
         } else {
@@ -106,8 +106,8 @@ impl MaintenanceRound<'_> {
     /// Leaves out the directories of a group that does not answer.
     async fn find_empty_trash(&self, candidates: &Candidates) -> BTreeSet<InodeId> {
         let mut questions = BTreeMap::<GroupId, Vec<InodeId>>::new();
-        for directory in candidates.directories().filter(|directory| !self.state.owns(*directory)) {
-            questions.entry(self.state.owner_of(directory)).or_default().push(directory);
+        for directory in candidates.directories().filter(|directory| !self.state.layout.owns(*directory)) {
+            questions.entry(self.state.layout.owner_of(directory)).or_default().push(directory);
         }
         let mut calls = Vec::new();
         for (group, directories) in questions {
@@ -128,7 +128,7 @@ impl MaintenanceRound<'_> {
         let (now, mut clock) = (self.server.wall(), self.state.clock().clone());
         let idle = Duration::from_nanos(now.0.abs_diff(clock.time().0));
         clock.observe(now, if now > clock.time() { idle } else { Duration::ZERO });
-        if idle >= IDLE_MAX || self.state.expired_trash(&clock).next().is_some() {
+        if idle >= IDLE_MAX || self.state.trash.expired(&clock).next().is_some() {
             let _ = self.handle.propose(CommandKind::Noop).await;
         }
     }
@@ -136,12 +136,13 @@ impl MaintenanceRound<'_> {
     fn lacks_memory(&self, view: &GroupView) -> bool {
         let extents_max = self.server.config.files.extent_bytes_max / EXTENT_BYTES;
         // Commits wait for the trash from 7/8 of the limit. The extents of the last purge may still be there.
-        let lacks_extents = self.state.trash_total().bytes > 0
+        let lacks_extents = self.state.trash.total().bytes > 0
             && !self.state.has_cuts()
             && map_memory::used(&self.state) >= extents_max - extents_max / 5;
         let servers = view.answer.members.iter().map(|(_, member)| member.server);
         self.server.known_groups.observe_size(&self.state);
-        lacks_extents || self.server.known_groups.memory().must_purge(self.state.group(), servers, self.now())
+        lacks_extents
+            || self.server.known_groups.memory().must_purge(self.state.layout.group(), servers, self.now())
     }
 }
 

@@ -38,7 +38,7 @@ impl LostSearch {
                 return found;
             }
             if let Some(volume) = file.volume()
-                && self.slices.contains(&state.stored_id(extent.slice))
+                && self.slices.contains(&state.data.stored_id(extent.slice))
                 && !mooseng_meta_state::undo::is_undo_file(file)
             {
                 found.entry(volume).or_default().push(LostRange {

@@ -44,7 +44,7 @@ impl MetaServer {
     /// The metaloggers that `root` has a certificate of, or that this server has heard.
     pub(crate) fn metaloggers(&self, root: &State) -> Vec<MetaloggerStatus> {
         let announcements = self.metalogger_state.announcements();
-        announcements.list(root.metaloggers(), |name| root.is_revoked(name), self.now())
+        announcements.list(root.metaloggers(), |name| root.hosts.is_revoked(name), self.now())
     }
 
     fn member_addresses(&self) -> Vec<String> {
@@ -107,7 +107,7 @@ impl Metaloggers for MetaloggersService {
         if is_due && let Ok((_, _, root)) = server.leading().await {
             // The cluster may not have issued the certificate. Its record keeps a dead metalogger in the list.
             let is_recorded = root.metaloggers().any(|known| *known == sender.principal);
-            let steps = root.rotation().steps;
+            let steps = root.hosts.rotation().steps;
             drop(root);
             if !is_recorded {
                 let principal = sender.principal.clone();

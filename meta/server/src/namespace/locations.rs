@@ -115,7 +115,7 @@ impl Locations {
         let (_, state) = self.replicas.serving(group)?.copy().await?;
         let extents = Vec::from_iter(state.extents_in(file, offset, offset.saturating_add(1)));
         let mut slices =
-            Vec::from_iter(extents.iter().filter_map(|extent| state.resolve_slice(extent.slice)));
+            Vec::from_iter(extents.iter().filter_map(|extent| state.data.resolve_slice(extent.slice)));
         self.locate(&extents, extents.len(), &mut slices).await?;
         match slices
             .iter()
@@ -135,9 +135,9 @@ question!(62 => Locate { slices: Vec<SliceId> } -> Located);
 /// Those of the slices that are live in this group, under their first IDs. They count as read.
 impl Question for Locate {
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
-        let slices = self.slices.iter().map(|slice| leader.state.first_id(*slice));
+        let slices = self.slices.iter().map(|slice| leader.state.data.first_id(*slice));
         leader.leaders.note_reads(leader.group, slices.clone());
-        let live = slices.filter_map(|slice| leader.state.resolve_slice(slice));
+        let live = slices.filter_map(|slice| leader.state.data.resolve_slice(slice));
         Ok(live.map(|info| Proto(convert::put_slice_info(&info))).collect())
     }
 }
@@ -152,7 +152,7 @@ mod tests {
         let (mut state, file) = with_file();
         let [first, missing, last] = [0, 200, 400].map(|offset| {
             let slice = overwrite(&mut state, file);
-            (FileExtent { offset, length: 100, slice, slice_offset: 0 }, state.slice(slice).unwrap())
+            (FileExtent { offset, length: 100, slice, slice_offset: 0 }, state.data.slice(slice).unwrap())
         });
         let mut extents = vec![first.0, missing.0, last.0];
         let mut slices = vec![first.1.clone(), last.1];

@@ -53,7 +53,7 @@ impl AllowanceClaims {
     fn restrictions(&mut self, state: &State, now: Instant) -> Restrictions {
         self.scarce_until.retain(|_, until| now < *until);
         self.moving_until.retain(|(directory, parent), until| {
-            now < *until && state.recorded_parent(*directory) == Some(*parent)
+            now < *until && state.namespace.recorded_parent(*directory) == Some(*parent)
         });
         Restrictions {
             scarce: self.scarce_until.keys().copied().take(RESTRICTED_MAX).collect(),
@@ -64,7 +64,7 @@ impl AllowanceClaims {
     /// Two renames may each need an allowance below the directory that the other one moves. If both restrictions ended
     /// together, both would get it and block each other again.
     pub(super) fn vacate(&mut self, env: &Env, state: &State, directory: InodeId) {
-        if let Some(parent) = state.recorded_parent(directory) {
+        if let Some(parent) = state.namespace.recorded_parent(directory) {
             let now = env.clock().now();
             let jitter_ms = env.rng("vacate", now.as_nanos() ^ directory.raw()).below(JITTER_MS_MAX);
             let until = now + RESTRICTED_FOR.saturating_sub(Duration::from_millis(jitter_ms));
@@ -106,7 +106,7 @@ impl Quotas {
         let mut all = Restrictions::default();
         for state in states {
             let Restrictions { scarce, moving } =
-                self.tables(state.group()).claims().restrictions(state, now);
+                self.tables(state.layout.group()).claims().restrictions(state, now);
             all.scarce.extend(scarce);
             all.moving.extend(moving);
         }
@@ -219,13 +219,13 @@ impl Quotas {
     /// Stops new allowances below a directory, and ends the old ones.
     async fn vacate(&self, group: GroupId, directory: InodeId) -> Option<()> {
         let state = self.led_state(group).await.ok()?;
-        let owner = state.owner_of(directory);
-        let old_version = state.quota_version();
+        let owner = state.layout.owner_of(directory);
+        let old_version = state.quotas.version();
         drop(state);
         self.call_leader(owner, Vacate { directory }).await?;
         self.call_leader(GroupId::ROOT, Announce).await?;
         // The groups that this server leads need not wait for their next round.
-        let version = self.copy_root().await?.1.quota_version();
+        let version = self.copy_root().await?.1.quotas.version();
         if version > old_version {
             self.start_rounds(0, version).await;
         }

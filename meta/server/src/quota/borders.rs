@@ -36,11 +36,11 @@ pub(crate) async fn run(quotas: Quotas) {
     for round in 0.. {
         sleep(&quotas.env, PAUSE).await;
         let Some((_, root)) = quotas.copy_root().await else { continue };
-        if root.has_had_owner_quotas() && !updates_caps {
+        if root.owner_quotas.has_had_any() && !updates_caps {
             updates_caps = true;
             quotas.env.spawn("caps updated", super::owners::run(quotas.clone()));
         }
-        let version = root.quota_version();
+        let version = root.quotas.version();
         drop(root);
         quotas.start_rounds(round, version).await;
     }
@@ -73,8 +73,8 @@ impl Quotas {
         let count_max = self.page_max() as u32;
         let command =
             state.needs_border_round(version).then_some(BorderCommand::Round { version, count_max });
-        let unannounced = state.unannounced_quota();
-        if command.is_none() && unannounced.is_none() && state.batch_slots().next().is_none() {
+        let unannounced = state.quotas.unannounced_quota();
+        if command.is_none() && unannounced.is_none() && state.quotas.batch_slots().next().is_none() {
             tables.claims().round = idle;
             return;
         }
@@ -105,7 +105,7 @@ impl Quotas {
                 self.log_border(group, command).await?;
             }
             let state = self.led_state(group).await?;
-            let mut deliveries = state.deliveries(state.batch_slots(), self.page_max());
+            let mut deliveries = state.deliveries(state.quotas.batch_slots(), self.page_max());
             deliveries.retain(|(receiver, _)| !silent.contains(receiver));
             if deliveries.is_empty() {
                 if !state.has_sendable_differences() {
@@ -173,7 +173,7 @@ impl Question for Deliver {
             let command = BorderCommand::Deliver { delivery: delivery.clone(), restrictions };
             quotas.log_border(group, command).await?;
         }
-        Ok(leaders.led_state(group).await?.receipts_for(&delivery, leaders.payload_bytes_max()))
+        Ok(leaders.led_state(group).await?.quotas.receipts_for(&delivery, leaders.payload_bytes_max()))
     }
 }
 

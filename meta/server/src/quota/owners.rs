@@ -91,7 +91,7 @@ impl Quotas {
 }
 
 fn groups_of(root: &State) -> Vec<GroupId> {
-    root.ready_groups().collect()
+    root.layout.ready_groups().collect()
 }
 
 fn listing(root: &State, mut owners: Vec<(Owner, OwnerUse)>) -> ListOwnersReply {
@@ -101,7 +101,7 @@ fn listing(root: &State, mut owners: Vec<(Owner, OwnerUse)>) -> ListOwnersReply 
     }
     for (owner, OwnerUse { bytes, inodes }) in owners {
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
-        let quota = root.owner_cap(owner).map(|cap| cap.quota);
+        let quota = root.owner_quotas.cap(owner).map(|cap| cap.quota);
         reply.owners.push((&OwnerReport { owner, bytes, inodes, quota }).into());
     }
     reply

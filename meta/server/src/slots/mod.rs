@@ -74,7 +74,7 @@ impl Question for Give {
 
 impl SlotMovesService {
     async fn give_slots(&self, state: State, order: GiveSlots) -> Result<u32, Status> {
-        let source = state.group();
+        let source = state.layout.group();
         let weigh =
             |slot| (slot, GroupWeight { memory: state.slot_memory(slot), load: self.slot_loads().of(slot) });
         let mut chosen = choose_slots(state.owned_slots().map(weigh).collect(), &order);
@@ -111,8 +111,8 @@ impl SlotMovesService {
             return Ok(MoveSlotsReply { elsewhere, ..MoveSlotsReply::default() });
         }
         let (_, _, state) = self.confirmed(source).await?;
-        let foreign = wanted.iter().filter(|slot| !state.owns_slot(**slot));
-        let elsewhere = foreign.map(|slot| put_line(*slot, state.ownership(*slot))).collect();
+        let foreign = wanted.iter().filter(|slot| !state.layout.owns_slot(**slot));
+        let elsewhere = foreign.map(|slot| put_line(*slot, state.layout.ownership(*slot))).collect();
         drop(state);
         if source == target {
             return Ok(MoveSlotsReply { elsewhere, ..MoveSlotsReply::default() });
@@ -149,11 +149,11 @@ impl SlotMoves for SlotMovesService {
         if let Some(is_on) = request.on {
             handle.propose(SlotCommand::SetBalancing(is_on).into()).await?;
         }
-        let groups = root.groups().map(|group| {
+        let groups = root.layout.groups().map(|group| {
             let GroupWeight { memory, load } = self.weight_of(group, &root).unwrap_or_default();
             GroupSize { group: group.0, memory_bytes: memory, load }
         });
-        Ok(SlotBalanceReply { on: request.on.unwrap_or(root.is_balancing()), groups: groups.collect() })
+        Ok(SlotBalanceReply { on: request.on.unwrap_or(root.moves.is_balancing()), groups: groups.collect() })
     }
 
     async fn transfer(&self, _: Call, request: SlotTransferRequest) -> Result<SlotTransferReply, Status> {

@@ -66,7 +66,7 @@ impl SlotMovesService {
             .tables(source)
             .moving_slots
             .try_lock()
-            .filter(|_| state.departure().is_none())
+            .filter(|_| state.moves.departure(&state.layout).is_none())
             .ok_or_else(busy)?;
         let slots_max = SLOTS_MAX.min(self.payload_bytes_max() / LINE_BYTES);
         let batch = &choose(&state, slots_max);
@@ -135,7 +135,7 @@ impl SlotMovesService {
     async fn departure_of(&self, source: GroupId) -> Result<(FileServiceHandle, Departure), Status> {
         let (handle, _, state) = self.leading_group(source, self.replica(source)?).await?;
         let ended = || Status::unavailable("another leader has ended the move");
-        Ok((handle, state.departure().cloned().ok_or_else(ended)?))
+        Ok((handle, state.moves.departure(&state.layout).cloned().ok_or_else(ended)?))
     }
 
     /// Repeats a call until the target's leader has logged it. Also returns how long the last attempt took.
@@ -261,7 +261,7 @@ impl Sender<'_> {
     async fn send(&mut self, HandoverView { state, sessions }: HandoverView) -> Result<u64, Status> {
         let older = std::mem::replace(&mut self.staged, state.slot_records(&self.batch.slots));
         let mut pieces = EditPieces::new(&older, &self.staged);
-        let (extents, inline_bytes) = state.memory_of(&self.batch.slots);
+        let (extents, inline_bytes) = state.data.memory_of(&self.batch.slots);
         let level = state.level();
         let first = self.pieces;
         // While these copies exist, they keep the old version of each node that changes.

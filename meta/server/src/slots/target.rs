@@ -37,7 +37,7 @@ impl SlotMovesService {
                 let memory = self.known_groups.memory().level_with(servers, self.now());
                 // Commits go on until the slots arrive, so this leaves them a margin.
                 let extents_max = self.config.files.extent_bytes_max / EXTENT_BYTES / 4 * 3;
-                let inline = state.inline_memory().saturating_add(request.inline_bytes);
+                let inline = state.data.inline_memory().saturating_add(request.inline_bytes);
                 if view.space_level != SpaceLevel::Enough
                     || memory >= MemoryLevel::NearlyFull
                     || inline > self.config.files.inline_bytes_max
@@ -48,7 +48,7 @@ impl SlotMovesService {
                 }
                 command
             }
-            Ok(SlotCommand::Finish(departure)) if state.has_finished(departure.id) => {
+            Ok(SlotCommand::Finish(departure)) if state.moves.has_finished(departure.id) => {
                 return Ok(SlotTransferReply::default());
             }
             Ok(command @ SlotCommand::Finish(_)) => command,

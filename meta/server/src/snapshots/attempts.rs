@@ -112,7 +112,7 @@ impl SnapshotQueue {
 
 /// The groups that may own slots.
 pub(super) fn open_groups(root: &State) -> Vec<GroupId> {
-    root.ready_groups().filter(|group| root.removal(*group) <= Some(Removal::Leaving)).collect()
+    root.layout.ready_groups().filter(|group| root.layout.removal(*group) <= Some(Removal::Leaving)).collect()
 }
 
 fn interrupted() -> Failure {
@@ -175,7 +175,7 @@ struct Attempt<'a> {
 
 impl<'a> Attempt<'a> {
     fn new(history: &'a HistoryService, handle: FileServiceHandle, root: State) -> Self {
-        Self { history, handle, catalog: root.catalog(), groups: open_groups(&root) }
+        Self { history, handle, catalog: root.snapshots.catalog(), groups: open_groups(&root) }
     }
 
     async fn run(&self, mut batch: Vec<Waiter>) {

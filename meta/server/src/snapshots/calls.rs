@@ -65,7 +65,7 @@ question!(130 => HasRootIn { volume: VolumeId } -> bool);
 /// Does the catalog have a snapshot or a schedule in the volume?
 impl Step for HasRootIn {
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
-        Ok(leader.confirm().await?.catalog().has_root_in(self.volume))
+        Ok(leader.confirm().await?.snapshots.catalog().has_root_in(self.volume))
     }
 }
 

@@ -113,7 +113,7 @@ impl HistoryService {
         let directory = self.resolve_root(state, root).await?;
         let path = if root.inode == 0 { Some(parse_path(&root.path)?.0) } else { None };
         let current = directory.as_ref().map(|(inode, _)| *inode);
-        let catalog = state.catalog();
+        let catalog = state.snapshots.catalog();
         let named = catalog
             .schedules()
             .filter(|(inode, record)| current == Some(*inode) || path.as_ref() == Some(&record.path));
@@ -155,7 +155,7 @@ impl HistoryService {
             Some(root) => Some(self.select_schedules(&state, root).await?.scheduled),
             None => None,
         };
-        let mut reply = self.schedules_page(&state.catalog(), request.after, wanted);
+        let mut reply = self.schedules_page(&state.snapshots.catalog(), request.after, wanted);
         let _ = timeout(&self.env, ROOTS_WAIT_MAX, Box::pin(self.check_paths(&state, &mut reply.schedules)))
             .await;
         Ok(reply)

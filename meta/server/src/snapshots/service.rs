@@ -116,7 +116,7 @@ impl HistoryService {
     ) -> Result<Option<(InodeId, Bytes)>, Status> {
         if root.inode != 0 {
             let directory = convert::inode("root.inode", root.inode)?;
-            let catalog = state.catalog();
+            let catalog = state.snapshots.catalog();
             let newest = catalog
                 .numbers_of(directory, catalog.last())
                 .next()
@@ -153,7 +153,7 @@ impl HistoryService {
             return Err(Status::overloaded("slots are moving between groups"));
         }
         // The sweep drops no record of a snapshot that still exists after the answers.
-        let catalog = self.confirmed(GroupId::ROOT).await?.2.catalog();
+        let catalog = self.confirmed(GroupId::ROOT).await?.2.snapshots.catalog();
         Ok(snapshots
             .iter()
             .all(|number| catalog.record(SnapshotNumber(*number)).is_some())
@@ -191,7 +191,7 @@ impl History for HistoryService {
             .map_err(|_| Status::invalid("name: use 1 to 255 bytes without /, and not . or .."))?;
         let nonce = plant!("retried-snapshot-is-refused", nonce, call.deadline.as_nanos());
         let (_, _, state) = self.confirmed(GroupId::ROOT).await?;
-        let catalog = state.catalog();
+        let catalog = state.snapshots.catalog();
         if let Some(info) = taken_before(&catalog, &root, &name, nonce) {
             return Ok(creation_reply(Ok(info)));
         }
@@ -222,7 +222,7 @@ impl History for HistoryService {
     ) -> Result<RemoveSnapshotReply, Status> {
         let (handle, _, state) = self.confirmed(GroupId::ROOT).await?;
         let number = SnapshotNumber(request.number);
-        if state.catalog().record(number).is_some_and(|record| record.time.0 == request.time) {
+        if state.snapshots.catalog().record(number).is_some_and(|record| record.time.0 == request.time) {
             handle.propose(SnapshotCommand::Remove(number).into()).await?;
         }
         Ok(RemoveSnapshotReply {})
@@ -240,7 +240,7 @@ impl History for HistoryService {
             directory = self.resolve_root(&state, root).await?.map(|(directory, _)| directory);
             path = (root.inode == 0).then(|| parse_path(&root.path)).transpose()?.map(|(path, _)| path);
         }
-        let mut reply = page(&state.catalog(), request.after, |taken| {
+        let mut reply = page(&state.snapshots.catalog(), request.after, |taken| {
             let has_root =
                 request.root.is_none() || directory == Some(taken.root) || path.as_ref() == Some(&taken.path);
             has_root && (request.name.is_empty() || request.name == taken.name.as_bytes())
@@ -293,7 +293,7 @@ impl Step for CountBytes {
 }
 
 fn bytes_by_snapshot(state: &State, numbers: &BTreeSet<SnapshotNumber>) -> BTreeMap<SnapshotNumber, u64> {
-    let needed = state.undo_totals().filter_map(|(_, verdict, total)| match verdict {
+    let needed = state.undo.totals().filter_map(|(_, verdict, total)| match verdict {
         Verdict::NeededBy(number) if numbers.contains(&number) => Some((number, total.bytes)),
         _ => None,
     });

@@ -51,7 +51,7 @@ impl Leaders {
 impl HistoryService {
     /// Starts the tasks for snapshots that may have work. A leader calls this in each round of maintenance.
     pub(crate) fn maintain_snapshots(&self, handle: &FileServiceHandle, state: &Arc<State>, term: u64) {
-        let group = state.group();
+        let group = state.layout.group();
         let catalog = self.known_groups.catalog();
         if group == GroupId::ROOT {
             self.follow_schedules(&catalog);
@@ -60,7 +60,7 @@ impl HistoryService {
             self.start_attempts();
         }
         let hashes = (state.tables_sum(), catalog.hash());
-        let is_unused = state.undo_totals().next().is_none() && state.saving_scopes().is_empty();
+        let is_unused = state.undo.totals().next().is_none() && state.undo.saving_scopes().is_empty();
         let mut progress = self.sweep_progress(group);
         progress.behind_since.take_if(|(_, began_in)| is_unused || *began_in != term);
         if is_unused || progress.is_running || progress.finished == Some(hashes) {

@@ -22,7 +22,7 @@ impl MetaServer {
         match subject {
             Subject::Path(path) => question.inode = self.resolve_path(&root.state, &path).await?.raw(),
             Subject::Inode(inode) => question.inode = convert::inode("inode", inode)?.raw(),
-            Subject::Session(session) if root.state.has_session(SessionId(session)) => {
+            Subject::Session(session) if root.state.sessions.contains(SessionId(session)) => {
                 question.session = session;
                 question.open_files = report_of(&clients, session).cloned();
             }
@@ -32,7 +32,7 @@ impl MetaServer {
             }
         }
         let ask = || ListHoldings { subject: Proto(question.clone()) };
-        let owner = InodeId::from_raw(question.inode).map(|inode| root.state.owner_of(inode));
+        let owner = InodeId::from_raw(question.inode).map(|inode| root.state.layout.owner_of(inode));
         let Proto(mut reply) = root.ask(owner.unwrap_or(root.group), ask()).await?;
         if owner.is_none() {
             for (group, result) in self.ask_each(ask()).await {

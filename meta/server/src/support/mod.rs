@@ -34,8 +34,7 @@ impl Support for SupportService {
         if let Ok(group) = server.group()
             && let Ok(Ok((_, state))) = timeout(&server.env, STATE_TIMEOUT, group.copy()).await
         {
-            reply.chunk_servers =
-                state.chunk_servers().map(|(_, record)| record.address.to_string()).collect();
+            reply.chunk_servers = state.disks.all().map(|(_, record)| record.address.to_string()).collect();
         }
         Ok(reply)
     }

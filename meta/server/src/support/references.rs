@@ -28,7 +28,7 @@ fn group_of(state: &State, step: &Step) -> Result<GroupId, Status> {
         Step::Parents(list) => convert::inode("inodes", list.inodes.first().copied().unwrap_or(0))?,
         Step::Names(search) => convert::inode("directory", search.directory)?,
     };
-    Ok(state.owner_of(inode))
+    Ok(state.layout.owner_of(inode))
 }
 
 fn continue_with(step: Step) -> Option<FindReferencesRequest> {
@@ -38,9 +38,9 @@ fn continue_with(step: Step) -> Option<FindReferencesRequest> {
 impl MetaServer {
     /// Logs name a rewritten slice by the ID of its parts. Only its own group knows the one that extents have.
     async fn first_id(&self, root: &State, slice: SliceId) -> Result<u64, Status> {
-        let group = root.slot_table().owner(slice.slot());
+        let group = root.layout.slot_table().owner(slice.slot());
         if group == GroupId::ROOT {
-            return Ok(root.first_id(slice).raw());
+            return Ok(root.data.first_id(slice).raw());
         }
         let located = self.ask(group, Locate { slices: vec![slice] }).await?;
         Ok(located.first().map_or(slice.raw(), |info| info.0.slice))
@@ -57,7 +57,7 @@ impl MetaServer {
         }
         let request = FindReferencesRequest { step: Some(step.clone()) };
         let group = group_of(&root.state, &step)?;
-        let next_group = root.state.ready_groups().filter(|other| *other > group).min();
+        let next_group = root.state.layout.ready_groups().filter(|other| *other > group).min();
         let Proto(mut reply) = root.ask(group, FindReferences { request: Proto(request) }).await?;
         if let (Step::Files(search), None, Some(GroupId(group))) = (step, &reply.next, next_group) {
             reply.next = continue_with(Step::Files(SliceSearch { group, inode: 0, offset: 0, ..search }));
@@ -78,7 +78,7 @@ impl Question for FindReferences {
 }
 
 fn take_step(state: &State, step: Step, records_max: usize) -> Result<FindReferencesReply, Status> {
-    if group_of(state, &step)? != state.group() {
+    if group_of(state, &step)? != state.layout.group() {
         return Err(Status::unavailable("a slot is moving between groups; try again"));
     }
     match step {
@@ -93,17 +93,17 @@ fn find_files(state: &State, search: SliceSearch, records_max: usize) -> Result<
     let mut extents =
         state.extents_from(InodeId::from_raw(search.inode).unwrap_or(InodeId::UNUSED), search.offset);
     let users = extents.by_ref().take(records_max).filter(|(_, extent)| extent.slice == slice);
-    let mut files = Vec::from_iter(users.map(|(file, _)| state.original_of(file).raw()));
+    let mut files = Vec::from_iter(users.map(|(file, _)| state.undo.original_of(file).raw()));
     files.dedup();
     let next = extents.next().and_then(|(inode, extent)| {
         continue_with(Step::Files(SliceSearch { inode: inode.raw(), offset: extent.offset, ..search }))
     });
-    let unused = if state.owns_slot(slice.slot()) { why_unused(state, slice) } else { String::new() };
+    let unused = if state.layout.owns_slot(slice.slot()) { why_unused(state, slice) } else { String::new() };
     Ok(FindReferencesReply { files, unused, next, ..FindReferencesReply::default() })
 }
 
 fn why_unused(state: &State, slice: SliceId) -> String {
-    match state.slice_state(state.stored_id(slice)) {
+    match state.slice_state(state.data.stored_id(slice)) {
         SliceState::Live | SliceState::Inline => String::new(),
         SliceState::Pending(session) => format!("{session} has not committed it"),
         SliceState::Garbage | SliceState::Forgotten => {
@@ -116,17 +116,19 @@ fn why_unused(state: &State, slice: SliceId) -> String {
 fn find_parents(state: &State, inodes: Vec<InodeId>, records_max: usize) -> FindReferencesReply {
     let mut reply = FindReferencesReply::default();
     let mut records = 0;
-    for inode in inodes.into_iter().filter(|inode| state.owns(*inode)) {
-        let directories = match state.recorded_parent(inode) {
+    for inode in inodes.into_iter().filter(|inode| state.layout.owns(*inode)) {
+        let directories = match state.namespace.recorded_parent(inode) {
             // The root and a removed directory have no name.
-            Some(parent) if parent == inode || state.is_orphan(inode) => Vec::new(),
+            Some(parent) if parent == inode || state.namespace.is_orphan(inode) => Vec::new(),
             Some(parent) => vec![parent.raw()],
-            None => state.names_of(inode).map(|(directory, _)| directory.raw()).collect(),
+            None => {
+                state.quotas.names_of(&state.namespace, inode).map(|(directory, _)| directory.raw()).collect()
+            }
         };
         records += 1 + directories.len();
         reply.parents.push(InodeParents {
             inode: inode.raw(),
-            exists: state.attr(inode).is_some() || state.has_past(inode),
+            exists: state.attr(inode).is_some() || state.undo.has_past(inode),
             directories,
         });
         if records >= records_max {
@@ -143,7 +145,8 @@ fn find_names(
 ) -> Result<FindReferencesReply, Status> {
     let mut reply = FindReferencesReply::default();
     let wanted = BTreeSet::from_iter(search.inodes.iter().copied());
-    let entries = state.entries_after(convert::inode("directory", search.directory)?, search.cookie);
+    let entries =
+        state.namespace.entries_after(convert::inode("directory", search.directory)?, search.cookie);
     for (visited, (cookie, entry)) in entries.enumerate() {
         if visited == records_max || reply.names.len() == NAMES_MAX {
             reply.next = continue_with(Step::Names(search));

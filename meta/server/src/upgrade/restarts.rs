@@ -109,10 +109,10 @@ impl UpgradeService {
 impl Health {
     /// Counts all slices of one group. It reports none if only the trash lacks parts, and repair cannot change that.
     pub(crate) async fn count_slices(&self, state: State) -> Result<HealthPass, String> {
-        let registry = self.tables(state.group()).with_registry(|registry| registry.clone());
+        let registry = self.tables(state.layout.group()).with_registry(|registry| registry.clone());
         let now = self.now();
         let view = HealthView::new(&state, registry, now).ok_or("a chunk server has sent no heartbeat")?;
-        let bytes = state.live.len().min(BATCH_SLICES) * SLICE_BYTES;
+        let bytes = state.data.live().len().min(BATCH_SLICES) * SLICE_BYTES;
         let (input, mut counter) = (Arc::new((state, view)), HealthCounter::default());
         let mut pass = loop {
             let input = input.clone();

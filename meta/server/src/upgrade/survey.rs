@@ -91,7 +91,7 @@ impl UpgradeService {
             ..SurveyedServer::default()
         });
         let mut chunk_servers = BTreeMap::new();
-        for (disk, record) in state.chunk_servers() {
+        for (disk, record) in state.disks.all() {
             let server = chunk_servers.entry(record.process).or_insert_with(|| SurveyedServer {
                 server: record.process.0,
                 kind: ServerKind::Chunk.into(),
@@ -108,7 +108,7 @@ impl UpgradeService {
             }
         }
         let hosts =
-            state.hosts().flat_map(|(number, host)| host.principals(number).map(move |one| (one, host)));
+            state.hosts.all().flat_map(|(number, host)| host.principals(number).map(move |one| (one, host)));
         let hosts: BTreeMap<_, _> = hosts.collect();
         let with_host = |server: SurveyedServer| {
             let principal =

@@ -113,7 +113,7 @@ impl ViewReader {
     /// Could the user reach the snapshot's root when it was taken?
     async fn could_reach(&self, state: &State, user: &User, snapshot: &Snapshot) -> Result<bool, Status> {
         // The state of another group than the root group has no catalog.
-        let catalogs = [state.catalog(), self.known_groups.catalog()];
+        let catalogs = [state.snapshots.catalog(), self.known_groups.catalog()];
         let Some(record) = catalogs.iter().find_map(|catalog| catalog.record(snapshot.number)) else {
             return Ok(false);
         };
@@ -188,7 +188,7 @@ impl ViewReader {
         state: Option<&State>,
         mut question: Ascents,
     ) -> Result<Ascents, Status> {
-        if let Some(state) = state.filter(|state| state.group() == group) {
+        if let Some(state) = state.filter(|state| state.layout.group() == group) {
             question.advance(state);
             return Ok(question);
         }

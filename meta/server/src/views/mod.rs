@@ -72,7 +72,8 @@ impl ViewReader {
     /// The state of a group that this server leads. Fails unless the session is the caller's, so each mount has a gate.
     async fn state_for(&self, group: GroupId, source: Source<'_>) -> Result<State, Status> {
         let (.., state) = self.confirmed(group).await?;
-        if state.has_session(source.session) && (source.requester.is_none() || source.gate(&state).is_some())
+        if state.sessions.contains(source.session)
+            && (source.requester.is_none() || source.gate(&state).is_some())
         {
             return Ok(state);
         }
@@ -90,11 +91,11 @@ impl ViewReader {
         let mut state = self.state_for(group, source).await?;
         let awaited = intents_met(&state, &Query::GetAttr { inode: asked.query.inode() });
         for _ in 0..PAUSES_MAX {
-            if !state.owns_slot(slot) {
-                return Err(wrong_group(slot, state.ownership(slot)));
+            if !state.layout.owns_slot(slot) {
+                return Err(wrong_group(slot, state.layout.ownership(slot)));
             }
             if asked.view != View::Trash
-                || awaited.iter().all(|intent| state.intent_items(*intent).is_empty())
+                || awaited.iter().all(|intent| state.transactions.intent_items(*intent).is_empty())
             {
                 return Ok(state);
             }
@@ -112,8 +113,9 @@ impl ViewReader {
         inode: InodeId,
         number: SnapshotNumber,
     ) -> Result<Option<Snapshot>, Status> {
-        let has_begun =
-            [None, inode.volume()].into_iter().any(|scope| number <= state.snapshot_numbers(scope).current);
+        let has_begun = [None, inode.volume()]
+            .into_iter()
+            .any(|scope| number <= state.undo.snapshot_numbers(scope).current);
         for _ in 0..PAUSES_MAX {
             let catalog = self.known_groups.catalog();
             if number <= catalog.decided() || !has_begun {
@@ -242,7 +244,7 @@ impl Views for ViewsService {
         };
         self.server.sessions.in_group(request.group, source.session).await?;
         let state = self.server.views.state_for(convert::group(request.group), source).await?;
-        Ok(LastEarlyPurgeReply { time: state.early_purge().map(|purge| purge.time.0) })
+        Ok(LastEarlyPurgeReply { time: state.trash.early_purge().map(|purge| purge.time.0) })
     }
 
     async fn snapshots_of(
@@ -264,7 +266,7 @@ impl Views for ViewsService {
         {
             return Ok(SnapshotsOfReply { not_permitted: true, ..SnapshotsOfReply::default() });
         }
-        let catalog = state.catalog();
+        let catalog = state.snapshots.catalog();
         let above = match catalog.count() > limit!(FEW_SNAPSHOTS, 3) {
             true => Box::pin(self.server.history.snapshots_above(catalog.clone(), directory)).await,
             false => None,

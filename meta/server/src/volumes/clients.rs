@@ -176,7 +176,7 @@ impl VolumeSafety {
     /// Waits until the trash of this state shows only safe changes of the inode.
     pub(crate) async fn await_safe_trash(&self, state: &State, inode: InodeId) -> Result<(), Status> {
         let Some(volume) = plant!("trash-read-before-safe", inode.volume(), None) else { return Ok(()) };
-        let handle = self.replicas.serving(state.group())?;
+        let handle = self.replicas.serving(state.layout.group())?;
         let shown = Shown { index: state.applied(), inodes: Some(vec![inode]), request: None };
         let awaited = self.await_safety(&handle, volume, shown, self.now() + ATTEMPT_MAX).await;
         awaited.map_err(|_| Status::overloaded("the volume waits for a majority of its regions"))

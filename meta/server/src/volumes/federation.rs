@@ -67,9 +67,9 @@ fn may_request(caller: &Principal, request: &FederationRequest) -> bool {
 
 /// The signing CA comes first. A cluster whose operator keeps the CA has none in its state.
 fn own_contact(state: &State) -> Contact {
-    let revoked = state.revoked().filter(|principal| principal.role() == Role::Gateway);
+    let revoked = state.hosts.revoked().filter(|principal| principal.role() == Role::Gateway);
     let revoked_gateways = BTreeSet::from_iter(revoked.map(|principal| principal.name().to_owned()));
-    let entries = state.federation().into_iter().flat_map(|federation| federation.gateways.values());
+    let entries = state.volumes.federation().into_iter().flat_map(|federation| federation.gateways.values());
     let gateways = entries
         .filter(|entry| !revoked_gateways.contains(&entry.name))
         .map(|entry| entry.public.clone())
@@ -108,12 +108,12 @@ impl MetaServer {
         }
         let (handle, _, mut state) = self.confirmed(GroupId::ROOT).await?;
         let command = match request {
-            FederationRequest::CheckNoSnapshot(volume) if state.catalog().has_root_in(volume) => {
+            FederationRequest::CheckNoSnapshot(volume) if state.snapshots.catalog().has_root_in(volume) => {
                 return Ok(FederationReply::Failed(VolumeError::Refused(HAS_SNAPSHOTS.to_owned())));
             }
             FederationRequest::Get | FederationRequest::CheckNoSnapshot(_) => None,
             FederationRequest::CheckOperator { name, .. } => {
-                if state.revoked().any(|one| one.role() == Role::Operator && one.name() == name) {
+                if state.hosts.revoked().any(|one| one.role() == Role::Operator && one.name() == name) {
                     return Ok(FederationReply::Failed(VolumeError::Refused(REMOVED.to_owned())));
                 }
                 None
@@ -130,7 +130,7 @@ impl MetaServer {
         }
         let reports = self.gateway_reports.live(self.now());
         Ok(FederationReply::Current {
-            federation: Box::new(state.federation().cloned().unwrap_or_default()),
+            federation: Box::new(state.volumes.federation().cloned().unwrap_or_default()),
             contact: own_contact(&state),
             live_gateways: reports.values().map(|received| received.report.gateway.clone()).collect(),
         })
@@ -141,19 +141,19 @@ impl MetaServer {
         let at = self.now();
         let entry = report.gateway.clone();
         self.gateway_reports.live(at).insert(entry.name.clone(), ReceivedReport { report, at });
-        let recorded = state.federation().and_then(|federation| federation.gateways.get(&entry.name));
+        let recorded = state.volumes.federation().and_then(|federation| federation.gateways.get(&entry.name));
         if recorded != Some(&entry) {
             return Some(FederationCommand::AddGateway(entry));
         }
         let mut silences = self.gateway_reports.silences.lock().unwrap_or_else(PoisonError::into_inner);
         silences
-            .on_report(at, &entry.name, state.federation()?.gateways.keys())
+            .on_report(at, &entry.name, state.volumes.federation()?.gateways.keys())
             .map(FederationCommand::ForgetGateway)
     }
 
     pub(super) async fn describe_region(&self, caller: Role) -> Result<RegionReport, Status> {
         let (_, _, state) = self.leading().await?;
-        let federation = state.federation().cloned().unwrap_or_default();
+        let federation = state.volumes.federation().cloned().unwrap_or_default();
 
         let reports = self.gateway_reports.live(self.now());
         let gateways = reports.values().map(|received| received.report.clone()).collect();

@@ -96,8 +96,8 @@ impl CalledVolume<'_> {
         // The image must have the `Add` that the caller has just committed.
         let (_, _, state) = self.server.confirmed(self.group).await?;
         let slot = self.volume.slot();
-        if !state.owns_slot(slot) {
-            return Err(wrong_group(slot, state.ownership(slot)));
+        if !state.layout.owns_slot(slot) {
+            return Err(wrong_group(slot, state.layout.ownership(slot)));
         }
         if number != 0 {
             return Ok(GONE);

@@ -97,7 +97,7 @@ impl Volumes for VolumesService {
         let mut reply = match called.serve(request, target.session).await {
             Err(status) if status.code == Code::WrongGroup => {
                 let (_, state) = called.handle.copy().await?;
-                return Err(wrong_group(volume.slot(), state.ownership(volume.slot())));
+                return Err(wrong_group(volume.slot(), state.layout.ownership(volume.slot())));
             }
             reply => reply?,
         };
@@ -187,8 +187,8 @@ impl CalledVolume<'_> {
     async fn pre_vote(&self, ballot: Ballot) -> Result<VolumeReply, Status> {
         let (_, _, state) = self.server.confirmed(self.group).await?;
         let slot = self.volume.slot();
-        if !state.owns_slot(slot) {
-            return Err(wrong_group(slot, state.ownership(slot)));
+        if !state.layout.owns_slot(slot) {
+            return Err(wrong_group(slot, state.layout.ownership(slot)));
         }
         let Some(mut member) = state.volume_member(self.volume) else {
             return Ok(VolumeReply::Failed(VolumeError::Unknown));

@@ -60,7 +60,7 @@ impl Step for RaiseVolume {
                 .map_err(|_| Status::overloaded("the volume waits for a majority of its regions"))?;
         }
         let (_, state) = handle.copy().await?;
-        if !state.owns(root) {
+        if !state.layout.owns(root) {
             return Err(Status::overloaded("the volume is moving to another group"));
         }
         // A directory that a merge has united with another has no parent.

@@ -35,7 +35,7 @@ impl FileStateMachine {
         // apply.
         if client.uncertain {
             // If the session has ended, `apply` refuses the commit with that reason.
-            self.group.state.sessions.get(session)?;
+            self.group.state.sessions.records().get(session)?;
             let request = Some((*session, *sequence));
             if !self.group.is_ready_leader()
                 || self.changes_in_flight().any(|change| change.request == request)
@@ -77,7 +77,7 @@ impl FileStateMachine {
 
     /// The inline data in the state, and those that mounts may still add without asking.
     pub(crate) fn inline_taken(&self) -> u64 {
-        self.group.state.inline_memory() + self.group.state.budgets().inline_bytes
+        self.group.state.data.inline_memory() + self.group.state.delegations.budgets().inline_bytes
     }
 
     pub(crate) fn inline_in_flight(&self) -> u64 {

@@ -101,8 +101,8 @@ impl FileStateMachine {
         let held = used(&self.group.state);
         let fits = fits_limit(&self.group.state, op, held, self.extents_limit());
         let may_shrink = self.group.state.has_cuts()
-            || self.group.state.trash_total().bytes > 0
-            || self.group.state.has_dropped_records()
+            || self.group.state.trash.total().bytes > 0
+            || self.group.state.undo.has_dropped_records()
             || self.back_pressure.is_compacting(self.group.now());
         if may_shrink || !self.group.is_ready_leader() || fits {
             probe!("a commit waits for memory of extents");
@@ -216,7 +216,7 @@ impl FileStateMachine {
             return Some(CommandKind::Undo(UndoCommand::Save { file, ranges }));
         }
         let may_merge = !state.has_cuts() || (self.deletion.merges_next && first.is_none());
-        if may_merge && state.has_dropped_records() {
+        if may_merge && state.undo.has_dropped_records() {
             return Some(CommandKind::Undo(UndoCommand::Merge));
         }
         state.has_cuts().then_some(CommandKind::DeleteCut { first })
@@ -266,7 +266,7 @@ impl FileStateMachine {
                 self.deletion.in_flight = self.deletion.in_flight.saturating_sub(1);
             }
             CommandKind::Collect { orphans } if self.group.leads() => {
-                let left = orphans.into_iter().filter(|orphan| self.group.state.is_orphan(*orphan));
+                let left = orphans.into_iter().filter(|orphan| self.group.state.namespace.is_orphan(*orphan));
                 let orphans: Vec<InodeId> =
                     left.filter(|orphan| !self.group.state.is_pinned(*orphan)).collect();
                 if !orphans.is_empty() {

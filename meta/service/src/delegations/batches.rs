@@ -45,7 +45,7 @@ impl FileStateMachine {
             for directory in
                 proposal.client.requester.iter().flat_map(|requester| requester.take_out_of_reach())
             {
-                if self.group.state.holder(directory) == Some(*session) {
+                if self.group.state.delegations.holder(directory) == Some(*session) {
                     self.recall_directory(directory, Cause::Rival);
                 }
             }
@@ -113,7 +113,8 @@ impl FileStateMachine {
 
     fn next_budget(&self, session: SessionId) -> Budget {
         let state = &self.group.state;
-        let mut promised = state.budgets().checked_sub(state.budget_of(session)).unwrap_or_default();
+        let mut promised =
+            state.delegations.budgets().checked_sub(state.delegations.budget_of(session)).unwrap_or_default();
         let mut extents = used(state);
         for ChangeInfo { metadata, inline, extents: added, .. } in self.changes_in_flight() {
             promised.metadata_bytes += metadata;
@@ -124,12 +125,12 @@ impl FileStateMachine {
         let limit = self.extents_limit();
         let appends_max = if extents < limit - limit / 8 { limit / 32 } else { 0 };
         // The batch may spend the session's old budget first.
-        let held = state.inline_memory() + state.budget_of(session).inline_bytes;
+        let held = state.data.inline_memory() + state.delegations.budget_of(session).inline_bytes;
         let inline_bytes =
             self.config.inline_bytes_max.saturating_sub(held).min(appends_max.saturating_mul(RECORD_BYTES));
         let mut own = Budget::default();
         for other in state.holder_of(session).into_iter().filter(|other| *other != session) {
-            let budget = state.budget_of(other);
+            let budget = state.delegations.budget_of(other);
             own.metadata_bytes += budget.metadata_bytes;
             own.inline_bytes += budget.inline_bytes;
         }

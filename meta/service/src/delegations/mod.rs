@@ -75,12 +75,12 @@ impl Delegations {
 impl FileStateMachine {
     /// Is any directory delegated, or about to be?
     pub(crate) fn delegates(&self) -> bool {
-        self.group.state.has_delegations() || self.delegations.table.has_proposed()
+        self.group.state.delegations.has_any() || self.delegations.table.has_proposed()
     }
 
     /// A grant counts from its proposal on.
     fn holder_or_grantee(&self, directory: InodeId) -> Option<SessionId> {
-        self.group.state.holder(directory).or_else(|| self.delegations.table.grantee(directory))
+        self.group.state.delegations.holder(directory).or_else(|| self.delegations.table.grantee(directory))
     }
 
     fn recall_directory(&mut self, directory: InodeId, cause: Cause) {
@@ -93,7 +93,7 @@ impl FileStateMachine {
 
     /// For a slot move.
     pub(crate) fn recall_all_directories(&mut self) {
-        for (directory, _) in Vec::from_iter(self.group.state.delegations()) {
+        for (directory, _) in Vec::from_iter(self.group.state.delegations.all()) {
             self.recall_directory(directory, Cause::Rival);
         }
     }
@@ -103,7 +103,7 @@ impl FileStateMachine {
         let recalled = self.delegations.table.send(session, now);
         let flush = self.delegations.flushes.send(session);
         let state = &self.group.state;
-        TenureStatus { index: state.applied(), tenure: state.tenure(session), recalled, flush }
+        TenureStatus { index: state.applied(), tenure: state.delegations.tenure(session), recalled, flush }
     }
 
     /// Called before a command is applied.
@@ -122,7 +122,7 @@ impl FileStateMachine {
             self.group.env.note(Event::Note(format!(
                 "session {} has not returned a directory, and loses its delegations in group {}",
                 session.0,
-                self.group.state.group().0
+                self.group.state.layout.group().0
             )));
         }
     }
@@ -134,7 +134,7 @@ impl FileStateMachine {
         }
         self.delegations.needs_review = false;
         self.delegations.table.end_proposals(|change| self.leasing.table.is_tracked(change));
-        self.delegations.table.end_recalls(|directory| self.group.state.holder(directory));
+        self.delegations.table.end_recalls(|directory| self.group.state.delegations.holder(directory));
         self.revoke_silent_holders();
         self.resume_rivals();
     }
@@ -148,7 +148,7 @@ impl FileStateMachine {
 
     /// The log proves that such a session has no lease of any leader, so it answers no change itself.
     fn is_silent_holder(&self, session: SessionId) -> bool {
-        self.group.state.tenure(session) != 0 && !self.group.state.caches(session)
+        self.group.state.delegations.tenure(session) != 0 && !self.group.state.sessions.caches(session)
     }
 
     fn revoke_silent_holders(&mut self) {
@@ -159,7 +159,7 @@ impl FileStateMachine {
         let mut due: BTreeSet<SessionId> = plant!(
             "revoke-without-rival",
             self.delegations.table.revocable(now).collect(),
-            self.group.state.delegations().map(|(_, holder)| holder).collect()
+            self.group.state.delegations.all().map(|(_, holder)| holder).collect()
         );
         due.retain(|session| self.is_silent_holder(*session));
         if !due.is_empty() {
@@ -175,14 +175,17 @@ impl FileStateMachine {
         self.delegations.table.expire(now);
         self.delegations.flushes.expire(now);
         let state = &self.group.state;
-        if !state.has_delegations() {
+        if !state.delegations.has_any() {
             return;
         }
-        let is_moving = state.departure().is_some_and(|departure| departure.outcome == MoveOutcome::Pending);
+        let is_moving = state
+            .moves
+            .departure(&state.layout)
+            .is_some_and(|departure| departure.outcome == MoveOutcome::Pending);
         let copies = self.inline_copies();
         let mut outdated = state.outdated_delegations();
-        for (directory, holder) in state.delegations() {
-            if is_moving || state.limits_of(holder).inline_copies != copies {
+        for (directory, holder) in state.delegations.all() {
+            if is_moving || state.delegations.limits_of(holder).inline_copies != copies {
                 outdated.push(directory);
             }
         }

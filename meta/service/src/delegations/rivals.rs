@@ -79,7 +79,7 @@ impl FileStateMachine {
     /// The directory whose delegation keeps a session from the inode. Without a session, any delegation does.
     pub(crate) fn closed_directory(&self, session: Option<SessionId>, inode: InodeId) -> Option<InodeId> {
         let state = &self.group.state;
-        let reserving = || plant!("reserved-id-is-stale", state.reserving_directory(inode), None);
+        let reserving = || plant!("reserved-id-is-stale", state.delegations.reserving_directory(inode), None);
         let directory = state.covering_directory(inode).or_else(reserving)?;
         (Some(self.holder_or_grantee(directory)?) != session).then_some(directory)
     }
@@ -87,10 +87,10 @@ impl FileStateMachine {
     /// If so, no other session has a lease on the inode, not even from an earlier leader.
     pub(crate) fn is_delegated_to(&self, session: SessionId, inode: InodeId) -> bool {
         let state = &self.group.state;
-        state.has_delegations()
+        state.delegations.has_any()
             && state
                 .covering_directory(inode)
-                .is_some_and(|directory| state.holder(directory) == Some(session))
+                .is_some_and(|directory| state.delegations.holder(directory) == Some(session))
     }
 
     fn recall_for(&mut self, session: Option<SessionId>, directories: Vec<InodeId>) -> Option<Awaited> {

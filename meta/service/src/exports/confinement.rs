@@ -122,11 +122,14 @@ impl FileStateMachine {
     /// Ends the sessions of revoked exports as soon as their leases have expired.
     pub(crate) fn evict_revoked(&mut self) {
         let state = &self.group.state;
-        if state.group() != GroupId::ROOT {
+        if state.layout.group() != GroupId::ROOT {
             return;
         }
-        let sessions: Vec<SessionId> =
-            state.revoked_principals().flat_map(|principal| state.sessions_of(principal)).collect();
+        let sessions: Vec<SessionId> = state
+            .exports
+            .revoked_principals()
+            .flat_map(|principal| state.sessions.of_principal(principal))
+            .collect();
         for session in sessions {
             // Only a ready leader calls this, so it cannot fail.
             let _ = self.evict(session);

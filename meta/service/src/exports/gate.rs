@@ -39,15 +39,15 @@ pub struct Gate<'a> {
 impl<'a> Gate<'a> {
     /// `None` if the requester is a mount without an export.
     pub(crate) fn new(state: &'a State, requester: &'a Requester) -> Option<Self> {
-        let export = if requester.is_worker { None } else { Some(state.export(requester.id)?) };
+        let export = if requester.is_worker { None } else { Some(state.exports.get(requester.id)?) };
         *requester.admitted() =
-            Admitted { export: export.cloned(), keys: state.keys().copied(), ..Admitted::default() };
+            Admitted { export: export.cloned(), keys: state.exports.keys().copied(), ..Admitted::default() };
         Some(Self { state, requester, export, steps_left: Cell::new(STEPS_MAX) })
     }
 
     /// Like [`Self::new`], but also `None` unless the requester has opened this session.
     pub fn of_session(state: &'a State, requester: &'a Requester, session: SessionId) -> Option<Self> {
-        let owner = state.session_owner(session)?;
+        let owner = state.sessions.owner(session)?;
         let gate = Self::new(state, requester)?;
         (owner == requester.id).then_some(gate)
     }
@@ -168,7 +168,7 @@ impl<'a> Gate<'a> {
         let mut reached = BTreeSet::new();
         // It tries them all, so that the server can ask the other groups at once.
         let (spares, used): (Vec<InodeId>, Vec<InodeId>) =
-            batch.used.iter().copied().partition(|directory| self.state.is_spare(*directory));
+            batch.used.iter().copied().partition(|directory| self.state.delegations.is_spare(*directory));
         let listed = used.iter().chain(&batch.wanted).copied();
         let mut out_of_reach =
             Vec::from_iter(listed.filter(|directory| !self.reaches_next(*directory, &mut reached)));
@@ -214,10 +214,10 @@ impl<'a> Gate<'a> {
         let mut next = Some(self.state.alias_of(directory).unwrap_or(directory));
         while let Some(at) = next
             && Some(at) != self.root()
-            && self.state.owns(at)
+            && self.state.layout.owns(at)
             && reached.insert(at)
         {
-            next = self.state.recorded_parent(at);
+            next = self.state.namespace.recorded_parent(at);
         }
         true
     }
@@ -250,7 +250,8 @@ impl<'a> Gate<'a> {
             ReadRequest::KeepAlive | ReadRequest::Release { .. } => Ok(()),
             ReadRequest::Admit => self
                 .state
-                .sessions_of(self.requester.id)
+                .sessions
+                .of_principal(self.requester.id)
                 .nth(SESSIONS_MAX - 1)
                 .map_or(Ok(()), |_| Err(Refusal::NoSpace)),
             ReadRequest::Query { caller, query, attrs_wanted, siblings, .. } => {
@@ -376,12 +377,13 @@ impl<'a> Gate<'a> {
 
     pub(super) fn has_tag(&self, tagged: Tagged) -> Result<(), Refusal> {
         // Tags do not expire, and a retired chunk server keeps its credential.
-        let is_retired = |server| self.state.server_mode(server).is_retired && !self.state.has_disks(server);
+        let is_retired =
+            |server| self.state.disks.mode(server).is_retired && !self.state.disks.has_disks(server);
         if self.requester.server.is_some_and(is_retired) {
             return Err(Refusal::Stale);
         }
         // A cluster without keys has no exports, and has given its workers no tags.
-        let Some(keys) = self.state.keys() else { return Ok(()) };
+        let Some(keys) = self.state.exports.keys() else { return Ok(()) };
         let tag = keys.tag_key.tag(self.requester.id, tagged);
         if self.requester.tags.get(&tagged) == Some(&tag) { Ok(()) } else { Err(Refusal::Stale) }
     }
@@ -510,7 +512,7 @@ mod tests {
         mutate(&mut state, SessionId(1), Op::SetClass { inode: InodeId::ROOT, class: class("acme") })
             .unwrap();
         let mount = grant_root(&mut state, "anna");
-        let mut export = state.export(mount.id).unwrap().clone();
+        let mut export = state.exports.get(mount.id).unwrap().clone();
         export.classes = ["cold", "other", "copies=3"].map(String::from).into();
         let may_choose = |export, uid, text| {
             let gate = Gate { export: Some(export), ..Gate::new(&state, &mount).unwrap() };
@@ -593,7 +595,7 @@ mod tests {
         let worker = Requester::new(&Principal::chunk(server), None).unwrap();
         let grant = Op::GrantSlices { inode: InodeId::ROOT, count: 1 };
         assert_eq!(Gate::new(&state, &worker).unwrap().compaction(&grant), Ok(()));
-        state.set_server_mode(server, ServerMode { is_retired: true, ..ServerMode::default() });
+        state.disks.set_mode(server, ServerMode { is_retired: true, ..ServerMode::default() });
         assert_eq!(Gate::new(&state, &worker).unwrap().compaction(&grant), Err(Refusal::Stale));
     }
 }

@@ -175,7 +175,7 @@ impl ViewQuery {
             Ok(Answer::Attr(attr)) => Some(attr),
             _ => None,
         };
-        inodes.filter(|inode| state.owns(*inode)).filter_map(attr).collect()
+        inodes.filter(|inode| state.layout.owns(*inode)).filter_map(attr).collect()
     }
 }
 
@@ -239,11 +239,11 @@ impl Gate<'_> {
         }
         // Only the inode's group can check this. So a copy into another group is refused, and the mount copies bytes.
         let tag = self.requester.tags.get(&Tagged::Past(view, inode)).ok_or(Refusal::Stale)?;
-        let key = self.state.keys().ok_or(Refusal::Stale)?.tag_key;
+        let key = self.state.exports.keys().ok_or(Refusal::Stale)?.tag_key;
         let directory =
             TrashTag::new(&key, self.requester.id, inode).directory(*tag).ok_or(Refusal::Stale)?;
         // The inode may have entered that trash again, after the directory has left the export.
-        let removed = self.state.removal_time(inode, directory).ok_or(Refusal::Stale)?;
+        let removed = self.state.trash.removal_time(inode, directory).ok_or(Refusal::Stale)?;
         let is_shown = !self.withholds(view, inode, directory) && removed > self.inside_since(directory)?;
         if is_shown { Ok(()) } else { Err(Refusal::Stale) }
     }
@@ -264,7 +264,7 @@ impl Gate<'_> {
         let Some(first) = extents.first().map(|extent| extent.offset) else { return Ok(()) };
         let inode = asked.query.inode();
         let holder = |offset| match asked.view {
-            View::Snapshot(number) => self.state.file_at(number, inode, offset),
+            View::Snapshot(number) => self.state.undo.file_at(number, inode, offset),
             View::Live | View::Trash => inode,
         };
         let mixed = extents.iter().find(|extent| self.state.is_mixed_for(inode, extent.slice));

@@ -47,32 +47,33 @@ pub struct KnownGroups {
 
 impl KnownGroups {
     pub(crate) fn observe(&self, state: &State) {
-        if !state.is_vacant() {
+        if !state.layout.is_vacant() {
             self.slots().observe(state);
             self.observe_size(state);
-            if state.group() == GroupId::ROOT {
-                *self.catalog.lock().unwrap_or_else(PoisonError::into_inner) = state.catalog();
+            if state.layout.group() == GroupId::ROOT {
+                *self.catalog.lock().unwrap_or_else(PoisonError::into_inner) = state.snapshots.catalog();
                 self.keys().observe(state);
                 self.observe_classes(state);
                 self.observe_removals(state);
-                let ready =
-                    Vec::from_iter(state.ready_groups().filter(|group| self.removal(*group).is_none()));
+                let ready = Vec::from_iter(
+                    state.layout.ready_groups().filter(|group| self.removal(*group).is_none()),
+                );
                 self.ready().extend(ready);
             }
-            self.raise(state.last_group());
+            self.raise(state.layout.last_group());
         }
     }
 
     pub fn observe_size(&self, state: &State) {
-        if !state.is_vacant() {
-            self.memory().set_replica(state.group(), state.memory(), state.trash_memory());
+        if !state.layout.is_vacant() {
+            self.memory().set_replica(state.layout.group(), state.memory(), state.trash_memory());
         }
     }
 
     fn observe_classes(&self, root: &State) {
         let mut known = self.classes.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.1 != root.classes_hash() {
-            *known = (Arc::new(root.classes()), root.classes_hash());
+        if known.1 != root.classes.records_hash() {
+            *known = (Arc::new(root.classes.all()), root.classes.records_hash());
         }
     }
 
@@ -84,7 +85,7 @@ impl KnownGroups {
     fn observe_removals(&self, root: &State) {
         // A replica that has replaced a lost one may lag behind it.
         for (group, removal) in
-            root.removals().filter(|(group, removal)| self.removal(*group) < Some(*removal))
+            root.layout.removals().filter(|(group, removal)| self.removal(*group) < Some(*removal))
         {
             self.removals().insert(group, removal);
             self.ready().remove(&group);
@@ -164,11 +165,11 @@ impl KnownGroups {
     /// Records the generation of a replica. Returns whether another one on this server differs.
     pub(crate) fn mixes_generations(&self, state: &State) -> bool {
         let mut generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = generations.insert(state.group(), state.generation());
+        let before = generations.insert(state.layout.group(), state.backups.generation());
         // A new generation uses the numbers of removed groups again.
         let keeps_old_removals =
-            before.is_some_and(|before| before != state.generation()) && !self.removals().is_empty();
-        keeps_old_removals || generations.values().any(|other| *other != state.generation())
+            before.is_some_and(|before| before != state.backups.generation()) && !self.removals().is_empty();
+        keeps_old_removals || generations.values().any(|other| *other != state.backups.generation())
     }
 
     /// Ignores a report about a group that is not known yet, or is removed.

@@ -302,7 +302,8 @@ impl FileStateMachine {
         // Under an unbroken lease no other session has changed the file, so the commit needs no fence.
         if let CommandKind::Mutate { op: Op::Commit { inode, terms, .. }, .. } = &mut proposal.kind
             && terms.delegated_since != 0
-            && let Some(index) = self.group.state.ownership(inode.slot()).index_at(terms.delegated_since)
+            && let Some(index) =
+                self.group.state.layout.ownership(inode.slot()).index_at(terms.delegated_since)
             && self.leasing.table.is_held_since(session, *inode, index, now)
         {
             terms.version = None;

@@ -169,7 +169,7 @@ impl<R> LockWaits<R> {
                 continue;
             }
             let wait = waiter.wait;
-            if state.conflicting_lock(inode, wait.session, &wait.lock).is_some()
+            if state.locks.conflicting_lock(inode, wait.session, &wait.lock).is_some()
                 || self.is_reserved(inode, wait.session, &wait.lock)
             {
                 continue;
@@ -281,7 +281,7 @@ impl<R> LockWaits<R> {
     pub fn edges(&self, state: &State) -> Vec<WaitEdge> {
         let waits = self.waiting().filter(|wait| wait.lock.owner.kind == LockKind::Fcntl);
         let edges = waits.take(EDGES_MAX).flat_map(|WaitRequest { session, number, inode, lock }| {
-            state.conflicting_locks(inode, session, lock).map(move |(holder, held)| WaitEdge {
+            state.locks.conflicting_locks(inode, session, lock).map(move |(holder, held)| WaitEdge {
                 waiter: (session, lock.owner.number),
                 number,
                 holder: (holder, held.owner.number),
@@ -309,7 +309,7 @@ impl<R> LockWaits<R> {
         let mut seen = BTreeSet::new();
         let mut open = vec![*wait];
         while let Some(next) = open.pop() {
-            for (session, held) in state.conflicting_locks(next.inode, next.session, next.lock) {
+            for (session, held) in state.locks.conflicting_locks(next.inode, next.session, next.lock) {
                 let holder = (session, held.owner);
                 if holder == wait.owner() {
                     return true;

@@ -89,7 +89,7 @@ pub(crate) fn being_evicted() -> Denied {
 
 impl FileStateMachine {
     pub(crate) fn describe_client(&mut self, session: SessionId, client: ClientRecord) {
-        if self.group.state.has_session(session) {
+        if self.group.state.sessions.contains(session) {
             self.clients.insert(session, Arc::new(client));
         }
     }
@@ -101,10 +101,10 @@ impl FileStateMachine {
     pub(crate) fn list_sessions(&self, after: SessionId) -> Result<Vec<SessionStatus>, Denied> {
         self.check_ready_leader()?;
         let (state, now) = (&self.group.state, self.group.now());
-        let sessions = state.sessions.iter_from(&after).map(|(session, _)| *session);
+        let sessions = state.sessions.records().iter_from(&after).map(|(session, _)| *session);
         let page = sessions.filter(|session| *session != after).take(PAGE_SESSIONS_MAX).map(|session| {
             let client = self.clients.get(&session);
-            let export = state.session_owner(session).and_then(|owner| state.exports.get(&owner));
+            let export = state.sessions.owner(session).and_then(|owner| state.exports.records().get(&owner));
             let principal = export
                 .map(|record| &record.export.principal)
                 .or(client.and_then(|client| client.principal.as_ref()));
@@ -115,9 +115,12 @@ impl FileStateMachine {
                 peer: client.map(|client| client.peer.to_string()).unwrap_or_default(),
                 idle_ms: self.contacts.idle(session, now).as_millis() as u64,
                 open_files: self.opens.count(session).map(|count| count as u64),
-                locks: state.locks.count(session) as u64,
-                delegations: state.delegations_of(session).filter(|held| !state.is_spare(*held)).count()
-                    as u64,
+                locks: state.locks.table().count(session) as u64,
+                delegations: state
+                    .delegations
+                    .of_session(session)
+                    .filter(|held| !state.delegations.is_spare(*held))
+                    .count() as u64,
                 evicting: self.contacts.is_evicted(session),
             }
         });
@@ -146,7 +149,7 @@ impl FileStateMachine {
     /// Starts an eviction. Returns whether the session exists.
     pub(crate) fn evict(&mut self, session: SessionId) -> Result<bool, Denied> {
         self.check_ready_leader()?;
-        let exists = self.group.state.has_session(session);
+        let exists = self.group.state.sessions.contains(session);
         if exists && self.contacts.evict(session) {
             // A later reply to a waiting poll would renew the leases, possibly after the session's end is proposed.
             self.leasing.refuse_polls(session, &being_evicted());
@@ -158,12 +161,12 @@ impl FileStateMachine {
 
     /// Evicts registered sessions that have ended at the root group.
     pub(crate) fn end_sessions(&mut self, sessions: Vec<SessionId>, map_index: u64) {
-        if !self.group.is_ready_leader() || self.group.state.group() == GroupId::ROOT {
+        if !self.group.is_ready_leader() || self.group.state.layout.group() == GroupId::ROOT {
             return;
         }
         self.map_index = self.map_index.max(map_index);
         for session in sessions {
-            if self.group.state.has_session(session) && self.contacts.evict(session) {
+            if self.group.state.sessions.contains(session) && self.contacts.evict(session) {
                 self.leasing.refuse_polls(session, &being_evicted());
             }
         }

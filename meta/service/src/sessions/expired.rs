@@ -45,19 +45,23 @@ pub struct ExpiredSessions {
 impl ExpiredSessions {
     /// Remembers a session that the next log entry expires.
     pub fn remember(&mut self, state: &State, id: SessionId) {
-        let Some(session) = state.sessions.get(&id) else { return };
-        let answers = state.answers.iter_from(&AnswerKey { session: id, sequence: 0 });
+        let Some(session) = state.sessions.records().get(&id) else { return };
+        let answers = state.sessions.answers().iter_from(&AnswerKey { session: id, sequence: 0 });
         let own = answers.take_while(|(key, _)| key.session == id);
         let answers: Vec<_> = own.map(|(key, answer)| (key.sequence, answer.clone())).collect();
         self.records += 1 + answers.len();
         let mut uncertain = state.outbox_of(id);
-        uncertain.extend(state.windows_of(id).flat_map(|(_, window)| &window.lost));
+        uncertain.extend(state.sessions.windows_of(id).flat_map(|(_, window)| &window.lost));
         self.sessions.push_back(ExpiredSession {
             id,
             owner: owner_of(&session.nonce),
             low_water: session.low_water,
             answers,
-            volume_low_waters: state.windows_of(id).map(|(slot, window)| (slot, window.low_water)).collect(),
+            volume_low_waters: state
+                .sessions
+                .windows_of(id)
+                .map(|(slot, window)| (slot, window.low_water))
+                .collect(),
             uncertain,
         });
         while self.records > limit!(RECORDS_MAX, 1)

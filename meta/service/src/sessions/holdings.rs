@@ -22,7 +22,7 @@ impl FileStateMachine {
         self.check_ready_leader()?;
         let session = SessionId(question.session);
         let (mut holdings, is_attached) = match InodeId::from_raw(question.inode) {
-            Some(inode) if self.group.state.owns(inode) => {
+            Some(inode) if self.group.state.layout.owns(inode) => {
                 (self.holdings_of_inode(inode), self.opens.is_complete())
             }
             Some(_) => return Err(Denied::Unavailable("the slot is moving between groups".into())),
@@ -48,6 +48,7 @@ impl FileStateMachine {
         let state = &self.group.state;
         let locks = state
             .locks
+            .table()
             .of_file(inode)
             .map(|(session, lock)| with_lock(HoldingKind::Lock, session, inode, &lock));
         let opens = self.opens.holders(inode).map(|session| self.open_holding(session, inode));
@@ -63,6 +64,7 @@ impl FileStateMachine {
         let state = &self.group.state;
         let locks = state
             .locks
+            .table()
             .of_session(session)
             .map(|(inode, lock)| with_lock(HoldingKind::Lock, session, inode, &lock));
         let is_written = |inode: &InodeId| self.opens.writes(session, *inode);
@@ -73,7 +75,8 @@ impl FileStateMachine {
         let opens = Vec::from_iter(opens.take(TAKEN_MAX));
         let leased = self.leasing.table.recalled(session).chain(opens.iter().copied().filter(is_written));
         let leases = leased.filter_map(|inode| self.lease_holding(session, inode));
-        let existing = state.delegations_of(session).filter(|directory| !state.is_spare(*directory));
+        let existing =
+            state.delegations.of_session(session).filter(|directory| !state.delegations.is_spare(*directory));
         let directories = existing.filter_map(|directory| self.directory_holding(directory));
         let mut holdings = Vec::from_iter(opens.iter().map(|inode| self.open_holding(session, *inode)));
         holdings.extend(locks.take(TAKEN_MAX).chain(leases.take(TAKEN_MAX)).chain(directories));
@@ -95,7 +98,7 @@ impl FileStateMachine {
     }
 
     fn directory_holding(&self, directory: InodeId) -> Option<Holding> {
-        let session = self.group.state.holder(directory)?;
+        let session = self.group.state.delegations.holder(directory)?;
         let recalled = self.delegations.is_recalled(session, directory);
         Some(Holding { recalled, ..Holding::new(HoldingKind::Delegation, session, directory) })
     }

@@ -96,7 +96,7 @@ impl FileStateMachine {
             return drop(reply.send(Ok(self.handover_view(&slots))));
         }
         // A handover would park the opens that precede a return.
-        if self.group.state.has_delegations() {
+        if self.group.state.delegations.has_any() {
             self.recall_all_directories();
             return match step {
                 HandoverStep::Recall(reply) => drop(reply.send(Ok(None))),
@@ -183,7 +183,7 @@ impl FileStateMachine {
     fn is_drained(&self, slots: &SlotSet) -> bool {
         let state = &self.group.state;
         // An orphan whose open was refused must not appear again at the target.
-        let is_collected = |inode: InodeId| slots.contains(&inode.slot()) && state.is_orphan(inode);
+        let is_collected = |inode: InodeId| slots.contains(&inode.slot()) && state.namespace.is_orphan(inode);
         !state.has_intents_in(slots)
             && !self.opens.collecting().any(is_collected)
             && self.volumes.may_release(state, slots)
@@ -191,7 +191,11 @@ impl FileStateMachine {
 
     /// The group's move, if its slots are frozen and this replica is responsible for them.
     fn frozen_departure(&self) -> Option<&Departure> {
-        self.group.state.departure().filter(|departure| departure.is_frozen && self.group.is_ready_leader())
+        self.group
+            .state
+            .moves
+            .departure(&self.group.state.layout)
+            .filter(|departure| departure.is_frozen && self.group.is_ready_leader())
     }
 
     /// Must the changes of the departing slots wait?
@@ -203,7 +207,7 @@ impl FileStateMachine {
     pub(crate) fn hold_back_for_move(&mut self) {
         let state = &self.group.state;
         if self.is_paused_for_move()
-            && let Some(slots) = state.departure().map(Departure::slots)
+            && let Some(slots) = state.moves.departure(&state.layout).map(Departure::slots)
         {
             self.held_back.extend(self.proposals.extract_if(.., |proposal| {
                 plant!("move-pauses-the-whole-group", may_reach(state, &proposal.kind, &slots), true)
@@ -252,13 +256,13 @@ impl FileStateMachine {
             self.reads.unpark();
         }
         let Reply::SlotsMoved(departure) = reply else { return };
-        if departure.target != self.group.state.group() {
+        if departure.target != self.group.state.layout.group() {
             self.opens.forget_slots(&departure.slots());
             for reply in self.lock_waits.remove_slots(&departure.slots()) {
                 let _ = reply.send(Err(Denied::Overloaded));
             }
         } else if let MoveOutcome::Released { sessions, .. } = &departure.outcome {
-            for session in sessions.clone().unwrap_or_else(|| self.group.state.sessions().collect()) {
+            for session in sessions.clone().unwrap_or_else(|| self.group.state.sessions.ids().collect()) {
                 self.opens.detach(session);
                 self.reply_to_poll(session);
             }

@@ -35,35 +35,40 @@ impl KnownSlots {
     /// Takes constant time, unless the state's slot table has changed.
     pub(crate) fn observe(&mut self, state: &State) {
         if self.groups.is_empty() {
-            self.table = SlotTable::initial(state.groups_count());
+            self.table = SlotTable::initial(state.layout.groups_count());
         }
-        let summary = self.groups.entry(state.group()).or_default();
-        summary.is_departing = state.departure().is_some();
-        self.records.insert(state.group(), state.records_count());
-        if state.group() == GroupId::ROOT {
-            self.is_balancing = state.is_balancing();
+        let summary = self.groups.entry(state.layout.group()).or_default();
+        summary.is_departing = state.moves.departure(&state.layout).is_some();
+        self.records.insert(state.layout.group(), state.records_count());
+        if state.layout.group() == GroupId::ROOT {
+            self.is_balancing = state.moves.is_balancing();
         }
-        if summary.lines_hash != state.moved_slots.sum() {
-            state.moved_slots.iter().for_each(|(slot, line)| _ = self.table.update(*slot, *line));
-            (summary.lines_hash, summary.moves) = (state.moved_slots.sum(), state.slot_table().moves());
+        if summary.lines_hash != state.layout.moved_slots().sum() {
+            state.layout.moved_slots().iter().for_each(|(slot, line)| _ = self.table.update(*slot, *line));
+            (summary.lines_hash, summary.moves) =
+                (state.layout.moved_slots().sum(), state.layout.slot_table().moves());
             self.moves = self.table.moves();
         }
     }
 
     /// Adopts the lines that one entry has changed. [`Self::observe`] then need not read all of them.
     pub(crate) fn observe_lines(&mut self, state: &State, slots: impl Iterator<Item = Slot>) {
-        let Some(summary) = self.groups.get_mut(&state.group()) else { return };
-        summary.lines_hash = state.moved_slots.sum();
-        summary.moves = state.slot_table().moves();
-        self.learn(slots.map(|slot| (slot, state.ownership(slot))));
+        let Some(summary) = self.groups.get_mut(&state.layout.group()) else { return };
+        summary.lines_hash = state.layout.moved_slots().sum();
+        summary.moves = state.layout.slot_table().moves();
+        self.learn(slots.map(|slot| (slot, state.layout.ownership(slot))));
     }
 
     /// The moves between other groups that a state does not know yet.
     pub fn news_for(&self, state: &State, count_max: usize) -> BTreeMap<Slot, Ownership> {
-        if self.groups.get(&state.group()).is_none_or(|summary| summary.moves == self.moves) {
+        if self.groups.get(&state.layout.group()).is_none_or(|summary| summary.moves == self.moves) {
             return BTreeMap::new();
         }
-        self.table.moved().filter(|(slot, line)| state.may_learn(*slot, *line)).take(count_max).collect()
+        self.table
+            .moved()
+            .filter(|(slot, line)| state.layout.may_learn(*slot, *line))
+            .take(count_max)
+            .collect()
     }
 
     /// Adopts the moves that another server knows of.

@@ -12,8 +12,8 @@ use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::sessions::answered;
 
 fn is_owner(state: &State, slot: Slot, slot_moves: u64) -> bool {
-    state.owns_slot(slot)
-        && plant!("request-outlives-its-epoch", state.ownership(slot).moves() == slot_moves, true)
+    state.layout.owns_slot(slot)
+        && plant!("request-outlives-its-epoch", state.layout.ownership(slot).moves() == slot_moves, true)
 }
 
 /// The reply to a change that must not enter this group's log.
@@ -21,16 +21,17 @@ pub(crate) fn redirect_change(state: &State, kind: &CommandKind, slot_moves: u64
     if let CommandKind::Volume(step) = kind {
         // It may be repeated, so any owner will do.
         let slot = step.volume.slot();
-        return (!state.owns_slot(slot)).then(|| Reply::Redirect { slot, owner: state.ownership(slot) });
+        return (!state.layout.owns_slot(slot))
+            .then(|| Reply::Redirect { slot, owner: state.layout.ownership(slot) });
     }
     let CommandKind::Mutate { session, sequence, op, .. } = kind else { return None };
     let slot = Some(op.slot()).filter(|slot| !is_owner(state, *slot, slot_moves))?;
     // The replies of an ended session are gone, so a redirection would promise too much.
-    if session.0 < state.next_session() && !state.has_session(*session) {
+    if session.0 < state.next_session() && !state.sessions.contains(*session) {
         return Some(Reply::UnknownSession);
     }
     let cached = answered(state, *session, *sequence);
-    Some(cached.unwrap_or(Reply::Redirect { slot, owner: state.ownership(slot) }))
+    Some(cached.unwrap_or(Reply::Redirect { slot, owner: state.layout.ownership(slot) }))
 }
 
 /// Like [`redirect_change`], for a change that has passed that check and has waited since.
@@ -38,7 +39,7 @@ pub(crate) fn redirect_admitted(state: &State, kind: &CommandKind, slot_moves: u
     // The gate of exports turns a refused change into one of an inode that is in no slot.
     let is_refusal =
         || matches!(kind, CommandKind::Mutate { op: Op::SetAttr { inode: InodeId::UNUSED, .. }, .. });
-    if state.moved_slots.is_empty() || is_refusal() {
+    if state.layout.moved_slots().is_empty() || is_refusal() {
         return None;
     }
     redirect_change(state, kind, slot_moves)
@@ -47,7 +48,7 @@ pub(crate) fn redirect_admitted(state: &State, kind: &CommandKind, slot_moves: u
 /// How often the slot has moved that a command of maintenance depends on.
 pub(crate) fn planned_slot_moves(state: &State, kind: &CommandKind) -> u64 {
     let CommandKind::MovePart { slice, .. } = kind else { return 0 };
-    state.ownership(slice.slot()).moves()
+    state.layout.ownership(slice.slot()).moves()
 }
 
 pub(crate) fn redirect_read(state: &State, request: &ReadRequest) -> Option<ReadReply> {
@@ -58,7 +59,7 @@ pub(crate) fn redirect_read(state: &State, request: &ReadRequest) -> Option<Read
         ReadRequest::Capability { slice, .. } => (slice.slot(), None),
         _ => return None,
     };
-    let owner = state.ownership(slot);
+    let owner = state.layout.ownership(slot);
     (!is_owner(state, slot, slot_moves.unwrap_or(owner.moves())))
         .then_some(ReadReply::Redirect { slot, owner })
 }

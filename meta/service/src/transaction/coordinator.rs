@@ -100,10 +100,10 @@ impl Attempt {
 
     /// The items that the next round locks in each group.
     fn next_items(&mut self, state: &State, missing: Vec<Item>) -> BTreeMap<GroupId, Vec<Item>> {
-        let expected = self.expected.drain(..).filter(|item| !state.owns(item.inode));
+        let expected = self.expected.drain(..).filter(|item| !state.layout.owns(item.inode));
         let mut items: BTreeMap<GroupId, Vec<Item>> = BTreeMap::new();
         for item in BTreeSet::from_iter(expected.chain(missing)) {
-            items.entry(state.owner_of(item.inode)).or_default().push(item);
+            items.entry(state.layout.owner_of(item.inode)).or_default().push(item);
         }
         items
     }
@@ -132,7 +132,7 @@ impl TransactionLeader {
             cx.outputs.push(Output::Answer { request, result: Err(Obstacle::Busy) });
         } else {
             let placement =
-                if self.silent.contains(placement, cx.now) { cx.state.group() } else { placement };
+                if self.silent.contains(placement, cx.now) { cx.state.layout.group() } else { placement };
             let hint = self.hints.take(&op);
             let mut attempt = Attempt { expected: hint.items, ..self.begin(request, cx.now) };
             attempt.plan.parents = hint.parents;
@@ -169,8 +169,9 @@ impl TransactionLeader {
             if !self.may_wait(cx, *age, &blockers) && !attempt.plan.evidence.is_empty() {
                 return self.restart(cx, change);
             }
-            let coordinators =
-                blockers.iter().filter_map(|id| Some(state.intents.get(id)?.call.transaction.group));
+            let coordinators = blockers
+                .iter()
+                .filter_map(|id| Some(state.transactions.intents_table().get(id)?.call.transaction.group));
             if self.silent.on_wait(coordinators, cx.now) {
                 return self.finish(cx, &change, Err(Obstacle::Busy));
             }
@@ -183,7 +184,7 @@ impl TransactionLeader {
             && parent.volume().is_none()
             && attempt.plan.late.is_none_or(|late| state.late_id(session, &late, op).is_none())
         {
-            allocates = *placement != state.group() && state.find(*parent, name).is_err();
+            allocates = *placement != state.layout.group() && state.find(*parent, name).is_err();
             if allocates {
                 items.entry(*placement).or_default();
             } else if let Some(id) = self.allocator.choose(state) {
@@ -197,7 +198,7 @@ impl TransactionLeader {
         }
         if !unknown.is_empty() {
             for directory in unknown {
-                attempt.call(state.owner_of(directory), |call| Message::Walk { call, directory });
+                attempt.call(state.layout.owner_of(directory), |call| Message::Walk { call, directory });
             }
         } else if items.is_empty() {
             attempt.plan.parents.retain(|id, _| path.as_ref().is_some_and(|path| path.contains(id)));
@@ -261,7 +262,7 @@ impl TransactionLeader {
             }
             Obstacle::Busy | Obstacle::Recalling => self.restart(cx, change),
             // The group for a new directory may have given away its last slot.
-            Obstacle::WrongGroup => self.restart(cx, Change { placement: cx.state.group(), ..change }),
+            Obstacle::WrongGroup => self.restart(cx, Change { placement: cx.state.layout.group(), ..change }),
         }
     }
 

@@ -118,10 +118,11 @@ impl FileStateMachine {
             match output {
                 Output::Propose(kind) => self.propose_for_leader(kind),
                 Output::Send { group, message } => {
-                    self.transactions.outbox.send(self.group.state.group(), group, message);
+                    self.transactions.outbox.send(self.group.state.layout.group(), group, message);
                 }
                 Output::Claim(claim) => {
-                    self.known_groups.add_shortage(self.group.state.group(), Shortage::Claims(vec![claim]));
+                    self.known_groups
+                        .add_shortage(self.group.state.layout.group(), Shortage::Claims(vec![claim]));
                 }
                 Output::Answer { request, result } => self.answer_change(request, result),
                 Output::Read { id, result } => self.answer_waiting_read(id, result),
@@ -154,7 +155,7 @@ impl FileStateMachine {
                 TransactionLeader::elected(cx, term, self.config.region, self.group.is_ready_leader());
             self.transactions.leader = leader.map(|leader| (leader, term));
         }
-        if self.group.state.has_returns() {
+        if self.group.state.data.has_returns() {
             self.drive(TransactionLeader::schedule_returns);
         }
         for prepare in std::mem::take(&mut self.transactions.deferred) {

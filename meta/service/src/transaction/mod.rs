@@ -127,7 +127,7 @@ pub fn needs_leader(state: &State, op: &Op) -> bool {
     let is_simple = footprint.is_complete() && footprint.blockers(state).is_empty();
     // Until a slot has another owner, any id puts a new directory into this group.
     let needs_id = matches!(op, Op::Mkdir { parent, .. } if parent.volume().is_none())
-        && !state.slot_table().is_single();
+        && !state.layout.slot_table().is_single();
     !is_simple || needs_id || wrong_group(state, op).is_some()
 }
 
@@ -141,13 +141,13 @@ impl TransactionLeader {
     /// applied every entry of earlier terms. `region` goes into the ids of new directories.
     pub fn elected(cx: &mut Context<'_>, term: u64, region: u8, knows_all: bool) -> Option<Self> {
         knows_all.then(|| Self {
-            serial: TransactionId { group: cx.state.group(), term, number: 0 },
+            serial: TransactionId { group: cx.state.layout.group(), term, number: 0 },
             latest: Stamp::default(),
             changes: BTreeMap::new(),
             pending: BTreeMap::new(),
             confirmations: Confirmations::new(cx),
             prepares: BTreeMap::new(),
-            watches: cx.state.intents().map(|(id, _)| (id, Watch::new(cx.now))).collect(),
+            watches: cx.state.transactions.intents().map(|(id, _)| (id, Watch::new(cx.now))).collect(),
             removals: DelayedRemovals::default(),
             reads: BTreeMap::new(),
             hints: Hints::default(),
@@ -171,7 +171,7 @@ impl TransactionLeader {
             Message::Declined { call, obstacle } => self.on_declined(cx, call, obstacle),
             Message::Resolve(resolution) => self.on_resolve(cx, resolution),
             Message::Moved { slot, owner } => {
-                if cx.state.may_learn(slot, owner) {
+                if cx.state.layout.may_learn(slot, owner) {
                     cx.propose(GroupCommand::Slots(SlotCommand::Learn([(slot, owner)].into())));
                 }
             }
@@ -257,7 +257,7 @@ impl Context<'_> {
 
     /// Corrects the slot table of the group that made a call.
     fn report_owner(&mut self, call: CallId, slot: Slot) {
-        self.send(call.transaction.group, Message::Moved { slot, owner: self.state.ownership(slot) });
+        self.send(call.transaction.group, Message::Moved { slot, owner: self.state.layout.ownership(slot) });
     }
 
     fn propose(&mut self, command: GroupCommand) {

@@ -17,7 +17,7 @@ pub(super) struct Confirmations {
 
 impl Confirmations {
     pub(super) fn new(cx: &Context<'_>) -> Self {
-        let awaited = cx.state.commit_records().map(|(intent, _)| (intent, cx.now)).collect();
+        let awaited = cx.state.transactions.commit_records().map(|(intent, _)| (intent, cx.now)).collect();
         Self { awaited, confirmed: Vec::new(), forget_at: None }
     }
 
@@ -39,7 +39,7 @@ impl Confirmations {
     pub(super) fn tick(&mut self, cx: &mut Context<'_>) {
         let (state, now) = (cx.state, cx.now);
         self.awaited.retain(|intent, due| {
-            let Some(commit) = state.commit_records.get(intent) else { return false };
+            let Some(commit) = state.transactions.commit_records_table().get(intent) else { return false };
             if *due <= now {
                 *due = now + RESEND;
                 cx.send(intent.group, Message::Resolve(resolution(state, commit.transaction, *intent)));
@@ -53,7 +53,11 @@ impl Confirmations {
 }
 
 fn resolution(state: &State, transaction: TransactionId, intent: IntentId) -> Resolution {
-    Resolution { transaction, intent, commit: state.commit_records.get(&intent).cloned() }
+    Resolution {
+        transaction,
+        intent,
+        commit: state.transactions.commit_records_table().get(&intent).cloned(),
+    }
 }
 
 impl TransactionLeader {

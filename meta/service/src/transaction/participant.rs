@@ -55,12 +55,12 @@ impl Watch {
 }
 
 pub(super) fn walk(cx: &mut Context<'_>, call: CallId, mut directory: InodeId) {
-    if !cx.state.owns(directory) {
+    if !cx.state.layout.owns(directory) {
         cx.report_owner(call, directory.slot());
     }
     let mut parents = BTreeMap::new();
     while parents.len() < DEPTH_MAX
-        && let Some(parent) = cx.state.recorded_parent(directory)
+        && let Some(parent) = cx.state.namespace.recorded_parent(directory)
         && parents.insert(directory, parent).is_none()
     {
         directory = parent;
@@ -74,7 +74,9 @@ pub(super) fn walk(cx: &mut Context<'_>, call: CallId, mut directory: InodeId) {
 
 /// Asks the coordinator of an intent for its outcome.
 pub(super) fn ask(cx: &mut Context<'_>, intent: IntentId, query: Option<TransactionId>) {
-    if let Some(transaction) = cx.state.intents.get(&intent).map(|intent| intent.call.transaction) {
+    if let Some(transaction) =
+        cx.state.transactions.intents_table().get(&intent).map(|intent| intent.call.transaction)
+    {
         cx.send(transaction.group, Message::GetOutcome { transaction, intent, query });
     }
 }
@@ -91,7 +93,7 @@ impl TransactionLeader {
         let pending =
             blockers.iter().filter(|id| self.watches.get(*id).is_none_or(|watch| !watch.is_resolving));
         // An intent of the same age is left from an earlier attempt, which waits for nothing.
-        pending.filter_map(|id| cx.state.intents.get(id)).all(|other| age <= other.age)
+        pending.filter_map(|id| cx.state.transactions.intents_table().get(id)).all(|other| age <= other.age)
     }
 
     pub(super) fn on_prepare(&mut self, cx: &mut Context<'_>, prepare: Prepare, allocates: bool) {
@@ -118,7 +120,7 @@ impl TransactionLeader {
     /// Answers a `Prepare`, proposes it, or lets it wait.
     fn review_prepare(&mut self, cx: &mut Context<'_>, mut waiting: WaitingPrepare) {
         let (state, call, age) = (cx.state, waiting.prepare.call, waiting.prepare.age);
-        if let Some(intent) = state.prepared_calls.get(&call) {
+        if let Some(intent) = state.transactions.prepared_calls().get(&call) {
             return self.send_prepared(cx, call, state.evidence(*intent));
         }
         waiting.is_recalling = false;
@@ -241,10 +243,10 @@ impl TransactionLeader {
     pub(super) fn on_resolve_applied(&mut self, cx: &mut Context<'_>, resolution: &Resolution) {
         let intent = resolution.intent;
         // A deposed leader may not have seen the intent yet.
-        if intent.group != cx.state.group() || intent.index > cx.state.applied() {
+        if intent.group != cx.state.layout.group() || intent.index > cx.state.applied() {
             return;
         }
-        if cx.state.intents.get(&intent).is_none() {
+        if cx.state.transactions.intents_table().get(&intent).is_none() {
             self.watches.remove(&intent);
             if resolution.commit.is_some() {
                 cx.send(resolution.transaction.group, Message::Resolved(intent));

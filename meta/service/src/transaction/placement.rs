@@ -37,11 +37,12 @@ pub fn place(
     sizes: &GroupSizes,
     drawn: impl IntoIterator<Item = GroupId>,
 ) -> GroupId {
-    let (own, mut overfull) = (state.group(), sizes.overfull());
+    let (own, mut overfull) = (state.layout.group(), sizes.overfull());
     overfull.extend(sizes.avoided);
     // Within one group, a quota needs no allowances.
     let is_top = parent == InodeId::ROOT
-        || state.recorded_parent(parent) == Some(InodeId::ROOT) && state.quota(parent).is_none();
+        || state.namespace.recorded_parent(parent) == Some(InodeId::ROOT)
+            && state.quotas.get(parent).is_none();
     if !is_top && !overfull.contains(&own) {
         return own;
     }
@@ -66,13 +67,13 @@ impl Allocator {
 
     pub(super) fn choose(&mut self, state: &State) -> Option<InodeId> {
         let slots = (1..=SLOTS).filter_map(|step| Slot::new((self.last_slot + step) % SLOTS));
-        let id = slots.filter(|slot| state.owns_slot(*slot)).find_map(|slot| {
+        let id = slots.filter(|slot| state.layout.owns_slot(*slot)).find_map(|slot| {
             let next = state.next_id(self.region, IdKind::Directory, slot)?.counter();
             let first = self.chosen.get(&slot).map_or(next, |chosen| next.max(chosen + 1));
             let counters = first..first + TRIES_MAX;
             let mut ids =
                 counters.map_while(|counter| InodeId::new(self.region, IdKind::Directory, slot, counter));
-            ids.find(|id| state.owns(*id))
+            ids.find(|id| state.layout.owns(*id))
         })?;
         self.last_slot = id.birth_slot().get();
         self.chosen.insert(id.birth_slot(), id.counter());

@@ -69,7 +69,10 @@ impl TransactionLeader {
         let state = cx.state;
         // Once an intent is gone, its commit record may be, too. The coordinator would then report an abort.
         let is_outdated = |evaluation: &mut Evaluation| {
-            evaluation.unconfirmed.iter().any(|intent| state.intents.get(intent).is_none())
+            evaluation
+                .unconfirmed
+                .iter()
+                .any(|intent| state.transactions.intents_table().get(intent).is_none())
         };
         if read.evaluation.take_if(is_outdated).is_some() {
             read.due = cx.now;

@@ -22,7 +22,7 @@ pub(super) struct DelayedRemovals {
 impl TransactionLeader {
     /// Delays only a removal. After any other change, the program is likely to use the locked inodes at once.
     pub(super) fn propose_or_delay(&mut self, cx: &mut Context<'_>, resolution: Resolution) {
-        let has_one_item = cx.state.intent_items(resolution.intent).len() == 1;
+        let has_one_item = cx.state.transactions.intent_items(resolution.intent).len() == 1;
         if has_one_item && resolution.commit.as_ref().is_some_and(CommitRecord::unlinks) {
             self.removals.resolutions.push(resolution);
             self.removals.until.get_or_insert(cx.now + DELAY_MAX);

@@ -23,7 +23,7 @@ pub(super) struct ReturnRounds {
 impl TransactionLeader {
     /// Must follow the entries that may have deleted extents or added slots.
     pub fn schedule_returns(&mut self, cx: &mut Context<'_>) {
-        if cx.state.has_returns() {
+        if cx.state.data.has_returns() {
             self.returns.due.get_or_insert(cx.now + RESEND);
         }
     }
@@ -33,10 +33,10 @@ impl TransactionLeader {
             return;
         }
         let state = cx.state;
-        let mut waiting = state.returns_from(self.returns.next);
+        let mut waiting = state.data.returns_from(self.returns.next);
         let mut lenders: BTreeMap<GroupId, Vec<LoanReturn>> = BTreeMap::new();
         for returned in waiting.by_ref().take(limit!(ROUND_MAX, 3)) {
-            lenders.entry(state.ownership(returned.slice.slot()).group).or_default().push(returned);
+            lenders.entry(state.layout.ownership(returned.slice.slot()).group).or_default().push(returned);
         }
         self.returns.next = waiting.next();
         for (lender, returns) in lenders {
@@ -50,8 +50,8 @@ impl TransactionLeader {
 pub(super) fn on_return(cx: &mut Context<'_>, sender: GroupId, mut returns: Vec<LoanReturn>) {
     let state = cx.state;
     let mut slots = returns.iter().map(|returned| returned.slice.slot());
-    if let Some(slot) = slots.find(|slot| !state.owns_slot(*slot)) {
-        cx.send(sender, Message::Moved { slot, owner: state.ownership(slot) });
+    if let Some(slot) = slots.find(|slot| !state.layout.owns_slot(*slot)) {
+        cx.send(sender, Message::Moved { slot, owner: state.layout.ownership(slot) });
     }
     returns.retain(|returned| !state.defers_return(returned));
     if !returns.is_empty() {
@@ -66,7 +66,7 @@ pub(super) fn on_loans_ended(cx: &mut Context<'_>, sender: GroupId, returns: &[L
 }
 
 pub(super) fn on_returned(cx: &mut Context<'_>, mut returns: Vec<LoanReturn>) {
-    returns.retain(|returned| cx.state.has_return(returned));
+    returns.retain(|returned| cx.state.data.has_return(returned));
     if !returns.is_empty() {
         cx.propose(GroupCommand::ForgetReturns(returns));
     }

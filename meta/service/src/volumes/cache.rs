@@ -50,7 +50,7 @@ struct Demand {
 fn is_uncertain(state: &State, file: InodeId, is_filling: bool) -> bool {
     let member = file.volume().and_then(|volume| state.volume_member(volume));
     let is_unfilled = file.volume().is_some_and(|volume| state.is_unfilled(volume));
-    let may_never_arrive = if is_unfilled { !is_filling } else { state.is_orphan(file) };
+    let may_never_arrive = if is_unfilled { !is_filling } else { state.namespace.is_orphan(file) };
     may_never_arrive
         || member.is_some_and(|member| matches!(member.phase, Phase::Leaving | Phase::Stopped { .. }))
 }
@@ -147,7 +147,7 @@ impl Eviction {
         for (file, extent) in extents.by_ref().take(SAMPLE_EXTENTS) {
             if !state.is_remote(extent.slice)
                 && file != volume.held_file()
-                && !state.is_orphan(file)
+                && !state.namespace.is_orphan(file)
                 && !state.is_hidden(file)
             {
                 *sample.entry(file).or_default() += u64::from(extent.length);

@@ -113,7 +113,7 @@ impl FileStateMachine {
             VolumeCall::IsSafe { shown, reply } => {
                 drop(reply.send(Ok(self.awaited_number(volume, &shown) == Ok(None))))
             }
-            call if !self.group.state.owns_slot(volume.slot()) => call.refuse(ELSEWHERE),
+            call if !self.group.state.layout.owns_slot(volume.slot()) => call.refuse(ELSEWHERE),
             VolumeCall::Query { query, requester, reply } => {
                 // The gate gives the requester the keys for its proofs.
                 let _gate = requester.as_deref().map(|requester| Gate::new(&self.group.state, requester));
@@ -243,9 +243,9 @@ impl FileStateMachine {
         let state = &self.group.state;
         // A resync leaves a reply in a volume's window only if it keeps the changes that this shows.
         let request = shown.request.filter(|(session, sequence)| {
-            volume_of_sequence(*sequence) == Some(volume) && state.has_session(*session)
+            volume_of_sequence(*sequence) == Some(volume) && state.sessions.contains(*session)
         });
-        if request.is_some_and(|(session, sequence)| state.is_reply_lost(session, sequence)) {
+        if request.is_some_and(|(session, sequence)| state.sessions.is_reply_lost(session, sequence)) {
             return Err(RESYNCED);
         }
         let Some(safety) = self.safety(volume) else {
@@ -253,7 +253,7 @@ impl FileStateMachine {
             return if is_resyncing { Err(Denied::Overloaded) } else { Ok(None) };
         };
         if request.is_none()
-            && state.ownership(volume.slot()).position(shown.index) < state.resynced_at(volume)
+            && state.layout.ownership(volume.slot()).position(shown.index) < state.resynced_at(volume)
         {
             return Err(RESYNCED);
         }
@@ -268,7 +268,7 @@ impl FileStateMachine {
         let Some(member) = state.volume_member(volume) else { return false };
         let resynced_at = state.resynced_at(volume);
         let is_comparable =
-            resynced_at == 0 || state.ownership(volume.slot()).index_at(resynced_at).is_some();
+            resynced_at == 0 || state.layout.ownership(volume.slot()).index_at(resynced_at).is_some();
         let shown = Shown { index, inodes: None, request: None };
         member.mode != Mode::Strong
             || (is_comparable

@@ -148,7 +148,7 @@ impl FileStateMachine {
         led.unclaimed.take_if(|held| held.call != request);
         let held = led.unclaimed.get_or_insert(Held { call: request, until: now + CLAIM_WAIT_MAX });
         if now >= held.until {
-            let slot_moves = self.group.state.ownership(volume.slot()).moves();
+            let slot_moves = self.group.state.layout.ownership(volume.slot()).moves();
             let client = ClientState { slot_moves, uncertain: true, ..ClientState::default() };
             let (reply, _) = oneshot::channel();
             self.on_proposal(PendingChange { kind, client, open: None, reply }, Turn::Arrived);

@@ -153,7 +153,7 @@ impl LedVolumes {
         slots.iter().filter_map(|slot| slot.volume()).all(|volume| {
             let is_final = self.led.get(&volume).is_none_or(|led| match &led.safety {
                 Some(safety) => safety.is_all_safe(),
-                None => !led.is_resyncing_strong || !state.has_shown(volume),
+                None => !led.is_resyncing_strong || !state.sessions.has_shown(volume),
             });
             is_final && !state.has_outbox(volume.slot())
         })
@@ -163,7 +163,7 @@ impl LedVolumes {
 /// May a `Collect` that was proposed for this inode still delete it?
 pub(crate) fn awaits_collection(state: &State, inode: InodeId) -> bool {
     let waits = |volume| state.availability(volume) == Availability::Waits;
-    state.is_orphan(inode) && (!state.is_pinned(inode) || inode.volume().is_some_and(waits))
+    state.namespace.is_orphan(inode) && (!state.is_pinned(inode) || inode.volume().is_some_and(waits))
 }
 
 impl FileStateMachine {
@@ -178,7 +178,7 @@ impl FileStateMachine {
 
     fn refresh_volumes(&mut self) {
         let known = self.volumes.led.keys().copied();
-        for volume in BTreeSet::from_iter(known.chain(self.group.state.volumes())) {
+        for volume in BTreeSet::from_iter(known.chain(self.group.state.volumes.ids())) {
             self.refresh_volume(volume);
         }
     }
@@ -226,7 +226,7 @@ impl FileStateMachine {
 
     /// Updates the tables after the command at `index` was applied.
     pub(crate) fn follow_volumes(&mut self, kind: &CommandKind, index: u64) {
-        if !self.volumes.is_loaded || (self.volumes.led.is_empty() && !self.group.state.has_volumes()) {
+        if !self.volumes.is_loaded || (self.volumes.led.is_empty() && !self.group.state.volumes.has_any()) {
             return;
         }
         for (volume, change) in self.group.state.last_changes() {

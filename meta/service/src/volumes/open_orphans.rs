@@ -26,13 +26,13 @@ impl FileStateMachine {
                 .inodes_from(first)
                 .take_while(move |file| file.region() == first.region() && file.slot() == first.slot())
         });
-        open.filter(|file| self.group.state.is_orphan(*file))
+        open.filter(|file| self.group.state.namespace.is_orphan(*file))
     }
 
     pub(crate) fn count_open_orphans(&mut self) {
         let state = &self.group.state;
         for volume in Vec::from_iter(self.volumes.led.keys().copied()) {
-            let may_count = state.has_quotas() && state.orphans_count(volume) > 0;
+            let may_count = state.quotas.has_any() && state.orphans_count(volume) > 0;
             let sums =
                 state.uncounted_orphans(may_count.then(|| self.open_orphans(volume)).into_iter().flatten());
             self.volumes.led.entry(volume).and_modify(|led| led.open_orphan_bytes = sums);

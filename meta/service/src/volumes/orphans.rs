@@ -31,7 +31,7 @@ impl OrphanSweep {
         if self.left == 0 {
             *self = Self { after: None, left: state.orphans_count(volume), pinned_at: Some(state.applied()) };
         }
-        let orphans = state.orphans_from(self.after.or(Some(InodeId::unused_in(volume.slot()))));
+        let orphans = state.namespace.orphans_from(self.after.or(Some(InodeId::unused_in(volume.slot()))));
         let orphans = orphans.take_while(|orphan| orphan.volume() == Some(volume));
         self.visit(orphans.map(|orphan| (orphan, state.is_pinned(orphan))), count_max)
     }

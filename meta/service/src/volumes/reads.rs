@@ -119,7 +119,7 @@ impl FileStateMachine {
     pub(crate) fn recall_deposed_claims(&mut self, poll: &Poll, now: Instant) {
         let state = &self.group.state;
         for (inode, since) in poll.claims.iter().flatten() {
-            if state.is_lease_deposed(*inode, state.ownership(inode.slot()).position(*since)) {
+            if state.is_lease_deposed(*inode, state.layout.ownership(inode.slot()).position(*since)) {
                 self.leasing.table.recall_all(*inode, None, now);
             }
         }

@@ -30,27 +30,29 @@ pub(super) fn register(
     if server == ServerId(0) || address.is_empty() || address.len().max(rack.len()) > LOCATION_BYTES_MAX {
         return Reply::Refused(Refusal::Invalid);
     }
-    if state.server_mode(server).is_retired {
+    if state.disks.mode(server).is_retired {
         return Reply::Refused(Refusal::ServerRetired);
     }
-    if state.is_revoked(&Principal::chunk(server)) || state.is_revoked(&Principal::chunk(process)) {
+    if state.hosts.is_revoked(&Principal::chunk(server)) || state.hosts.is_revoked(&Principal::chunk(process))
+    {
         return Reply::Refused(Refusal::ServerRetired);
     }
-    if state.chunk_servers.get(&server).is_none() && state.chunk_servers.len() >= SERVERS_MAX {
+    if state.disks.chunk_servers().get(&server).is_none() && state.disks.chunk_servers().len() >= SERVERS_MAX
+    {
         return Reply::Refused(Refusal::NoSpace);
     }
     let rack = plant!("rack-name-truncated", rack, rack.get(..4).unwrap_or(rack));
     let labels =
-        state.chunk_server(server).map_or_else(|| state.labels_of_new_disk(process), |known| known.labels);
+        state.disks.get(server).map_or_else(|| state.labels_of_new_disk(process), |known| known.labels);
     let record = ChunkServerRecord { process, kind, labels, address: address.into(), rack: rack.into() };
-    state.chunk_servers.insert(server, record);
+    state.disks.register(server, record);
     Reply::Done
 }
 
 /// Drops garbage slices whose parts were deleted wherever possible. Ignores all other slices.
 pub(super) fn forget(state: &mut State, slices: &[SliceId]) -> Reply {
     for slice in slices {
-        if state.garbage.remove(slice).is_none() {
+        if !state.data.forget_garbage(slice) {
             probe!("a slice is forgotten twice");
         }
     }
@@ -66,7 +68,7 @@ pub(super) fn move_part(
     source: Option<ServerId>,
     target: Option<ServerId>,
 ) -> Reply {
-    let Some(live) = state.live.get(&slice) else {
+    let Some(live) = state.data.live().get(&slice) else {
         probe!("a part of a deleted slice was rebuilt");
         return Reply::Refused(Refusal::Conflict);
     };
@@ -78,10 +80,10 @@ pub(super) fn move_part(
         probe!("a part move fails its compare-and-swap");
         plant!("move-part-without-compare", return Reply::Refused(Refusal::Conflict), ());
     }
-    if target.is_some_and(|target| state.server_mode(target).refuses_parts()) {
+    if target.is_some_and(|target| state.disks.mode(target).refuses_parts()) {
         return Reply::Refused(Refusal::ServerRetired);
     }
-    target.into_iter().for_each(|target| state.note_new_part(target));
-    state.assign_part(slice, index, target);
+    target.into_iter().for_each(|target| state.disks.note_new_part(&state.scalars, target));
+    state.data.assign_part(slice, index, target);
     Reply::Done
 }

@@ -13,7 +13,7 @@ use crate::chunk_servers::set_mode;
 use crate::namespace::{attr, create, flags, plan, set_xattr, unlink};
 use crate::quota::set_quota;
 use crate::transaction::footprint::Paths;
-use crate::{data, delegations, groups, locks, trash, volumes};
+use crate::{data, delegations, groups, hierarchy, locks, trash, volumes};
 
 use crate::command::{Applied, Command, CommandKind, Effect, Plan, Reply};
 use crate::{AllocatedReplica, Inode, State, sessions};
@@ -63,14 +63,14 @@ pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Com
     state.scalars.applied = index;
     state.scalars.stamp = state.scalars.stamp.max(command.stamp);
     state.scalars.clock.observe(command.time, command.elapsed);
-    state.deletable = command.deleted_max;
-    state.command_time = command.time;
-    state.last_changes = None;
-    state.last_batch = None;
+    state.data.deletable = command.deleted_max;
+    state.current.time = command.time;
+    state.current.changes = None;
+    state.current.batch = None;
     state.begin_saving();
     let applied = dispatch(state, (index, term), command);
-    state.update_grace_periods(command.time);
-    state.propagate();
+    state.quotas.update_grace_periods(hierarchy!(state), command.time);
+    state.quotas.propagate(hierarchy!(state));
     state.end_saving();
     applied
 }
@@ -83,7 +83,7 @@ fn dispatch(state: &mut State, (index, term): (u64, u64), command: &Command) -> 
         CommandKind::Undo(command) => crate::undo::apply(state, command),
         CommandKind::Keys(step) => state.apply_keys(command.time, step),
         CommandKind::Volume(step) => volumes::apply(state, command.time, step),
-        CommandKind::Federation(step) => state.apply_federation(command.time, step),
+        CommandKind::Federation(step) => state.volumes.apply_federation(&state.layout, command.time, step),
         CommandKind::Export(command) => crate::exports::apply(state, command),
         CommandKind::Backup(step) => state.apply_backup(command.time, step),
         CommandKind::RaiseLevel { level } => maintenance::raise_level(state, *level),
@@ -91,7 +91,7 @@ fn dispatch(state: &mut State, (index, term): (u64, u64), command: &Command) -> 
         CommandKind::OpenSession { .. }
         | CommandKind::CloseSession { .. }
         | CommandKind::ExpireSessions { .. }
-            if state.group() != GroupId::ROOT =>
+            if state.layout.group() != GroupId::ROOT =>
         {
             Reply::WrongGroup { slot: InodeId::ROOT.slot() }
         }
@@ -123,8 +123,8 @@ fn dispatch(state: &mut State, (index, term): (u64, u64), command: &Command) -> 
         CommandKind::Collect { orphans } => unlink::collect(state, orphans),
         CommandKind::PurgeTrash { items, reason } => trash::purge(state, command.time, items, *reason),
         CommandKind::DeleteCut { first } => {
-            first.iter().for_each(|inode| state.delete_hidden_of(*inode));
-            state.delete_hidden();
+            first.iter().for_each(|inode| state.data.delete_hidden_of(&state.backups, *inode));
+            state.data.delete_hidden(&state.backups);
             Reply::Done
         }
         CommandKind::RegisterServer { server, process, kind, address, rack } => {
@@ -133,13 +133,13 @@ fn dispatch(state: &mut State, (index, term): (u64, u64), command: &Command) -> 
         CommandKind::ServerMode { server, change } => set_mode::change(state, *server, *change),
         CommandKind::SetSetting { setting, value, marks_hosts } => {
             if *marks_hosts {
-                state.mark_hosts();
+                state.hosts.mark_all();
             }
             state.apply_setting(*setting, *value)
         }
-        CommandKind::Chain(report) => state.apply_chain(command.time, report),
+        CommandKind::Chain(report) => state.audit.apply_chain(&state.hosts, command.time, report),
         CommandKind::Classes(step) => state.apply_classes(step),
-        CommandKind::Rebalance(change) => state.apply_rebalance(*change),
+        CommandKind::Rebalance(change) => state.disks.apply_rebalance(&state.scalars, *change),
         CommandKind::ForgetSlices { slices } => maintenance::forget(state, slices),
         CommandKind::MovePart { slice, index, source, target } => {
             maintenance::move_part(state, *slice, *index, *source, *target)
@@ -243,12 +243,12 @@ pub(crate) fn update(state: &mut State, inode: InodeId, change: impl FnOnce(&mut
 
 /// Allocates a replica id. A retry with the server's last nonce gets the same id.
 fn allot_replica(state: &mut State, server: ServerId, nonce: [u8; 16]) -> Reply {
-    if let Some((last, replica)) = state.allocated_replica(server)
+    if let Some((last, replica)) = state.layout.allocated_replica(server)
         && last == nonce
     {
         return Reply::Replica { replica };
     }
     let replica = state.allocate_replica();
-    state.replicas.insert(server, AllocatedReplica { nonce, replica });
+    state.layout.record_replica(server, AllocatedReplica { nonce, replica });
     Reply::Replica { replica }
 }

@@ -55,9 +55,9 @@ impl Shard {
 
     /// Collects all orphans, as if no client had them open.
     fn collect(&mut self) {
-        let orphans = self.state.orphans_from(None).collect();
+        let orphans = self.state.namespace.orphans_from(None).collect();
         assert_eq!(self.apply(0, CommandKind::Collect { orphans }).reply, Reply::Done);
-        assert_eq!((check(&self.state), self.state.orphans_from(None).next()), (Ok(()), None));
+        assert_eq!((check(&self.state), self.state.namespace.orphans_from(None).next()), (Ok(()), None));
     }
 
     /// Applies a new request as root, without checking the invariants.
@@ -79,7 +79,9 @@ impl Shard {
     fn run_as(&mut self, caller: &Caller, time: i64, op: Op) -> Outcome {
         self.sequence += 1;
         let (session, sequence) = (self.session, self.sequence);
-        let tree = |state: &State| (state.inodes.sum(), state.entries.sum(), state.counters.sum());
+        let tree = |state: &State| {
+            (state.namespace.inodes.sum(), state.namespace.entries.sum(), state.namespace.counters.sum())
+        };
         let before = tree(&self.state);
         let (slot, caller) = (op.slot(), caller.clone());
         let kind =

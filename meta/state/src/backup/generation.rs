@@ -6,8 +6,8 @@
 //!
 //! The skipped slice IDs count as forgotten, so their parts are deleted once the operator has confirmed the generation.
 
-use crate::fields;
 use crate::store::field::keyed_records;
+use crate::{Backups, fields};
 use crate::{Counter, SliceCounter, State, StateTable, hosts};
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::id::{ReplicaId, SessionId, Slot};
@@ -50,7 +50,7 @@ pub enum SessionOrigin {
     Later,
 }
 
-impl State {
+impl Backups {
     /// 0 unless the cluster was restored or recovered. Each new group has a higher one.
     pub fn generation(&self) -> u64 {
         self.generation.get(&()).map_or(0, |generation| generation.number)
@@ -66,31 +66,27 @@ impl State {
         self.generation.change(&(), |generation| generation.is_confirmed = true);
     }
 
-    /// Gives an added group its generation. It logs the confirmation itself, because only some founders may know of it.
-    pub(crate) fn inherit_generation(&mut self, root: &State) {
-        if let Some(generation) = root.generation.get(&()) {
-            self.generation.insert((), Generation { is_confirmed: false, ..*generation });
-        }
-    }
-
-    /// The counter of a slot's next slice. A group knows of no slice in the slots of other groups.
-    pub(crate) fn next_slice_counter(&self, slot: Slot) -> u64 {
-        match self.slice_counters.get(&slot.get()) {
-            Some(counter) => counter.0,
-            None if self.owns_slot(slot) => {
-                self.generation.get(&()).map_or(1, |generation| generation.first_slice)
-            }
-            None => 1,
-        }
-    }
-
     /// Did an earlier generation issue this replica ID?
     pub fn is_replaced(&self, replica: ReplicaId) -> bool {
         replica.0 < self.generation().saturating_sub(EPOCH_MS).saturating_mul(IDS_PER_MS)
     }
 
+    /// The first slice counter of this generation.
+    pub(crate) fn first_slice(&self) -> u64 {
+        self.generation.get(&()).map_or(1, |generation| generation.first_slice)
+    }
+}
+
+impl State {
+    /// Gives an added group its generation. It logs the confirmation itself, because only some founders may know of it.
+    pub(crate) fn inherit_generation(&mut self, root: &State) {
+        if let Some(generation) = root.backups.generation.get(&()) {
+            self.backups.generation.insert((), Generation { is_confirmed: false, ..*generation });
+        }
+    }
+
     pub fn session_origin(&self, session: SessionId) -> SessionOrigin {
-        if self.generation.get(&()).is_some_and(|generation| session.0 < generation.first_session) {
+        if self.backups.generation.get(&()).is_some_and(|generation| session.0 < generation.first_session) {
             plant!("mount-outlives-restore", SessionOrigin::Earlier, SessionOrigin::Current)
         } else if session.0 >= self.scalars.next_session + SESSIONS_AHEAD_MIN {
             SessionOrigin::Later
@@ -106,7 +102,7 @@ impl State {
 pub(super) fn advance(state: &mut State, now: WallTime) -> Result<(), String> {
     let number = u64::try_from(now.0 / 1_000_000).unwrap_or(0);
     let clock_ms = number.saturating_sub(EPOCH_MS);
-    if number <= state.generation().max(EPOCH_MS) || clock_ms * IDS_PER_MS >= COUNTER_END {
+    if number <= state.backups.generation().max(EPOCH_MS) || clock_ms * IDS_PER_MS >= COUNTER_END {
         return Err("clock: this host's time is wrong, or before the cluster's last restore; set it".into());
     }
     let elapsed_ms = number.saturating_sub(state.stamp().millis().max(EPOCH_MS));
@@ -114,16 +110,14 @@ pub(super) fn advance(state: &mut State, now: WallTime) -> Result<(), String> {
         let by_clock = (clock_ms * IDS_PER_MS).max(next + elapsed_ms * IDS_PER_MS);
         plant!("restore-jumps-by-a-constant", by_clock, next + (1 << 32))
     };
-    for (slot, next) in state.counters.clone().iter() {
-        state.counters.insert(*slot, Counter(moved(next.0).min(COUNTER_END)));
+    for (slot, next) in state.namespace.counters().clone().iter() {
+        state.namespace.set_counter(*slot, moved(next.0).min(COUNTER_END));
     }
-    for (slot, next) in state.slice_counters.clone().iter() {
-        state.slice_counters.insert(*slot, SliceCounter(moved(next.0).min(COUNTER_END)));
-    }
+    state.data.advance_counters(|next| moved(next).min(COUNTER_END));
     state.config.first_counter = moved(state.config.first_counter).min(COUNTER_END);
     hosts::after_new_group(state, clock_ms / 1_000);
     // A server that repeats its request to join must not get its old replica ID.
-    state.replicas = StateTable::default();
+    state.layout.forget_replicas();
     let scalars = &mut state.scalars;
     for counter in [&mut scalars.applied, &mut scalars.next_session, &mut scalars.next_replica] {
         *counter = moved(*counter);
@@ -131,6 +125,7 @@ pub(super) fn advance(state: &mut State, now: WallTime) -> Result<(), String> {
     scalars.stamp = scalars.stamp.max(Stamp::new(number, 0));
     let first_session = scalars.next_session;
     state
+        .backups
         .generation
         .insert((), Generation { number, first_session, first_slice: moved(1), is_confirmed: false });
     Ok(())

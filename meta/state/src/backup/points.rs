@@ -10,7 +10,7 @@
 //! named by the log index of its `Begin`, and holds slices as a backup does.
 
 use crate::store::field::keyed_records;
-use crate::{State, StateTable, Table, fields};
+use crate::{Backups, Layout, Settings, State, StateTable, Table, fields};
 use mooseng_core::id::GroupId;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::probe;
@@ -61,15 +61,7 @@ fields!(enum PointCommand {
 });
 keyed_records! { 93 => Point: u64, }
 
-impl State {
-    /// For how long the root directory has had entries, as far as the state shows. The age of an idle group stands still.
-    pub fn files_age(&self, now: WallTime) -> std::time::Duration {
-        let root = mooseng_core::id::InodeId::ROOT;
-        let Some(attr) = self.attr(root).filter(|_| !self.is_empty(root)) else { return Default::default() };
-        let unchanged = now.0.saturating_sub(attr.ctime.0).max(0).cast_unsigned();
-        self.clock().age().max(std::time::Duration::from_nanos(unchanged))
-    }
-
+impl Backups {
     /// The complete points with their numbers, oldest first.
     pub fn points(&self) -> impl Iterator<Item = (u64, &Point)> {
         let complete = self.points.iter().filter(|(_, point)| !point.marks.is_empty());
@@ -85,12 +77,8 @@ impl State {
         running.map(|(number, point)| (*number, point.time))
     }
 
-    pub fn point_schedule(&self) -> PointSchedule {
-        self.setting(Setting::PointsKeep).and_then(PointSchedule::from_raw).unwrap_or_default()
-    }
-
-    pub fn is_point_due(&self, now: WallTime) -> bool {
-        self.running_point().is_none() && self.point_schedule().is_due(&self.point_times(), now)
+    pub fn is_point_due(&self, settings: &Settings, now: WallTime) -> bool {
+        self.running_point().is_none() && settings.point_schedule().is_due(&self.point_times(), now)
     }
 
     /// The running point, if its metalogger has had enough time. The clock may also have jumped back.
@@ -99,67 +87,88 @@ impl State {
         (now.0.abs_diff(began.0) > RUNNING_NANOS_MAX).then_some(number)
     }
 
+    fn may_begin_point(&self, layout: &Layout, settings: &Settings, now: WallTime, is_early: bool) -> bool {
+        let is_replacement = is_early && self.points().next().is_some() && self.running_point().is_none();
+        layout.group() == GroupId::ROOT && (is_replacement || self.is_point_due(settings, now))
+    }
+
+    /// Releases all points if the schedule is off. A shorter schedule takes effect with the next point.
+    pub(crate) fn follow_point_schedule(&mut self, settings: &Settings) {
+        if settings.point_schedule().shortest_period().is_none() {
+            self.points = StateTable::default();
+        }
+    }
+}
+
+impl State {
+    /// For how long the root directory has had entries, as far as the state shows. The age of an idle group stands still.
+    pub fn files_age(&self, now: WallTime) -> std::time::Duration {
+        let root = mooseng_core::id::InodeId::ROOT;
+        let Some(attr) = self.attr(root).filter(|_| !self.namespace.is_empty_directory(root)) else {
+            return Default::default();
+        };
+        let unchanged = now.0.saturating_sub(attr.ctime.0).max(0).cast_unsigned();
+        self.clock().age().max(std::time::Duration::from_nanos(unchanged))
+    }
+
     /// A hash of the records that make a new point worth taking. The work of points themselves changes none of them.
     pub fn contents_hash(&self) -> u64 {
         let hashes = [
-            Table::hash(&self.inodes),
-            Table::hash(&self.entries),
-            Table::hash(&self.xattrs),
-            Table::hash(&self.acls),
-            Table::hash(&self.extents),
-            Table::hash(&self.aliases),
-            Table::hash(&self.quotas),
-            Table::hash(&self.snapshots),
-            Table::hash(&self.schedules),
-            Table::hash(&self.classes),
-            Table::hash(&self.key_versions),
-            Table::hash(&self.settings),
-            Table::hash(&self.exports),
-            Table::hash(&self.hosts),
-            Table::hash(&self.authority),
-            Table::hash(&self.buckets),
+            Table::hash(self.namespace.inodes()),
+            Table::hash(self.namespace.entries()),
+            Table::hash(self.namespace.xattrs()),
+            Table::hash(self.namespace.acls()),
+            Table::hash(self.data.extents()),
+            Table::hash(self.data.aliases()),
+            Table::hash(self.quotas.records()),
+            Table::hash(self.snapshots.records()),
+            Table::hash(self.snapshots.schedules()),
+            Table::hash(self.classes.records()),
+            Table::hash(self.keys.key_versions()),
+            Table::hash(self.settings.records()),
+            Table::hash(self.exports.records()),
+            Table::hash(self.hosts.records()),
+            Table::hash(self.hosts.authority_table()),
+            Table::hash(self.disks.buckets()),
         ];
         hashes.into_iter().fold(0, u128::wrapping_add) as u64
     }
 
     pub(super) fn apply_point(&mut self, time: WallTime, command: &PointCommand) -> Result<(), Refusal> {
-        let running = self.running_point().map(|(number, _)| number);
+        let running = self.backups.running_point().map(|(number, _)| number);
         match *command {
-            PointCommand::Begin { is_early } if self.may_begin_point(time, is_early) => {
-                self.points.insert(self.applied(), Point { time, contents: 0, marks: BTreeMap::new() });
+            PointCommand::Begin { is_early }
+                if self.backups.may_begin_point(&self.layout, &self.settings, time, is_early) =>
+            {
+                self.backups
+                    .points
+                    .insert(self.applied(), Point { time, contents: 0, marks: BTreeMap::new() });
             }
-            PointCommand::Complete { number, ref point } if self.points.get(&number) == Some(point) => {}
+            PointCommand::Complete { number, ref point }
+                if self.backups.points.get(&number) == Some(point) => {}
             PointCommand::Complete { number, ref point }
                 if running == Some(number) && point.marks.contains_key(&GroupId::ROOT) =>
             {
-                self.points.insert(number, point.clone());
-                for number in self.point_schedule().surplus(&self.point_times(), self.clock()) {
+                self.backups.points.insert(number, point.clone());
+                for number in
+                    self.settings.point_schedule().surplus(&self.backups.point_times(), self.clock())
+                {
                     probe!("a restore point releases an older one");
-                    self.points.remove(&number);
+                    self.backups.points.remove(&number);
                 }
             }
             PointCommand::Abort { number } if running == Some(number) => {
-                self.points.remove(&number);
+                self.backups.points.remove(&number);
             }
-            PointCommand::Release { before } if self.points().any(|(number, _)| number == before) => {
-                for (number, _) in self.point_times().into_iter().filter(|(number, _)| *number < before) {
-                    self.points.remove(&number);
+            PointCommand::Release { before } if self.backups.points().any(|(number, _)| number == before) => {
+                for (number, _) in
+                    self.backups.point_times().into_iter().filter(|(number, _)| *number < before)
+                {
+                    self.backups.points.remove(&number);
                 }
             }
             _ => return Err(Refusal::Conflict),
         }
         Ok(())
-    }
-
-    fn may_begin_point(&self, now: WallTime, is_early: bool) -> bool {
-        let is_replacement = is_early && self.points().next().is_some() && self.running_point().is_none();
-        self.group() == GroupId::ROOT && (is_replacement || self.is_point_due(now))
-    }
-
-    /// Releases all points if the schedule is off. A shorter schedule takes effect with the next point.
-    pub(crate) fn follow_point_schedule(&mut self) {
-        if self.point_schedule().shortest_period().is_none() {
-            self.points = StateTable::default();
-        }
     }
 }

@@ -39,18 +39,18 @@ pub struct GroupCopy {
 impl GroupCopy {
     /// Orders the copies of a group as Raft orders logs. The newest of a majority has every committed entry.
     fn position(&self) -> (u64, u64, u64) {
-        (self.state.generation(), self.term, self.state.applied())
+        (self.state.backups.generation(), self.term, self.state.applied())
     }
 
     fn is_of(&self, generation: u64, group: GroupId) -> bool {
-        self.state.generation() == generation && self.state.group() == group
+        self.state.backups.generation() == generation && self.state.layout.group() == group
     }
 
     /// Is `other` of no use beside this copy?
     pub fn supersedes(&self, other: &Self) -> bool {
-        self.state.group() == other.state.group()
+        self.state.layout.group() == other.state.layout.group()
             && self.position() >= other.position()
-            && other.state.owned_slots().all(|slot| self.state.owns_slot(slot))
+            && other.state.owned_slots().all(|slot| self.state.layout.owns_slot(slot))
     }
 }
 
@@ -79,12 +79,12 @@ pub struct Regrouped {
 /// Without a number of `groups`, the cluster gets as many as it had.
 pub fn regroup(mut copies: Vec<GroupCopy>, groups: Option<u16>, now: WallTime) -> Result<Regrouped, String> {
     // From here on, the first copy of a group is its newest.
-    copies.sort_by_key(|copy| (copy.state.group(), Reverse(copy.position())));
-    let root = copies.first().filter(|copy| copy.state.group() == GroupId::ROOT);
+    copies.sort_by_key(|copy| (copy.state.layout.group(), Reverse(copy.position())));
+    let root = copies.first().filter(|copy| copy.state.layout.group() == GroupId::ROOT);
     let root = root.ok_or("there is no copy of group 1; add the file of another server, or a backup")?;
     let backup = root.backup;
-    let is_point = backup.is_some_and(|(index, _)| root.state.points.get(&index).is_some());
-    let groups = groups.unwrap_or(root.state.ready_groups().count() as u16);
+    let is_point = backup.is_some_and(|(index, _)| root.state.backups.points.get(&index).is_some());
+    let groups = groups.unwrap_or(root.state.layout.ready_groups().count() as u16);
     if !(1..=GROUPS_MAX).contains(&groups.into()) {
         return Err(format!("groups: must be 1 to {GROUPS_MAX}"));
     }
@@ -132,12 +132,14 @@ fn newest(copies: &[GroupCopy], generation: u64, group: GroupId) -> Option<usize
 /// that was overwritten.
 fn resolve_intents(copies: &mut [GroupCopy]) {
     for at in 0..copies.len() {
-        let generation = copies[at].state.generation();
+        let generation = copies[at].state.backups.generation();
         copies[at].state.begin_saving();
-        for (id, intent) in copies[at].state.intents.clone().iter() {
+        for (id, intent) in copies[at].state.transactions.intents_table().clone().iter() {
             let transaction = intent.call.transaction;
             let coordinator = newest(copies, generation, transaction.group);
-            let commit = coordinator.and_then(|coordinator| copies[coordinator].state.commit_records.get(id));
+            let commit = coordinator.and_then(|coordinator| {
+                copies[coordinator].state.transactions.commit_records_table().get(id)
+            });
             let commit = commit.filter(|commit| commit.transaction == transaction).cloned();
             copies[at]
                 .state
@@ -151,9 +153,12 @@ fn resolve_intents(copies: &mut [GroupCopy]) {
 fn finish_moves(copies: &mut [GroupCopy]) {
     for at in 0..copies.len() {
         let target = &copies[at].state;
-        let Some(id) = target.arriving() else { continue };
-        let source = newest(copies, target.generation(), id.source);
-        let Some(departure) = source.and_then(|source| copies[source].state.departure()).cloned() else {
+        let Some(id) = target.moves.arriving() else { continue };
+        let source = newest(copies, target.backups.generation(), id.source);
+        let Some(departure) = source
+            .and_then(|source| copies[source].state.moves.departure(&copies[source].state.layout))
+            .cloned()
+        else {
             continue;
         };
         // A target that lags behind refuses.
@@ -172,7 +177,7 @@ fn empty_groups(copies: &[GroupCopy], groups: u16) -> Vec<State> {
     let mut root = copies[0].state.clone();
     root.take_slots(&root.used_slots());
     forget_old_groups(&mut root);
-    root.become_root_group(groups);
+    root.layout.become_root_group(groups);
     for GroupCopy { state, .. } in copies {
         root.config.level = root.level().max(state.level());
         let mut clock = root.clock().clone();
@@ -184,22 +189,19 @@ fn empty_groups(copies: &[GroupCopy], groups: u16) -> Vec<State> {
             next_session: root.next_session().max(state.next_session()),
             next_replica: root.scalars.next_replica.max(state.scalars.next_replica),
         };
-        if state.generation() > root.generation() {
-            root.generation = state.generation.clone();
+        if state.backups.generation() > root.backups.generation() {
+            root.backups.generation = state.backups.generation.clone();
         }
     }
-    for (server, mode) in Vec::from_iter(root.server_modes()) {
-        root.set_server_mode(server, ServerMode { sealed: 0, ..mode });
+    for (server, mode) in Vec::from_iter(root.disks.modes()) {
+        root.disks.set_mode(server, ServerMode { sealed: 0, ..mode });
     }
     let mut states = vec![root.clone()];
     for group in (2..=groups.into()).map(GroupId) {
         let mut state = State::of_group(root.config, group, groups);
         state.scalars = root.scalars.clone();
-        state.chunk_servers = root.chunk_servers.clone();
-        state.server_modes = root.server_modes.clone();
-        state.access_keys = root.access_keys.clone();
-        // A group without this record would take an ended rebalance for a new order.
-        state.rebalance = root.rebalance.clone();
+        state.disks = root.disks.for_further_group();
+        state.exports = root.exports.for_further_group();
         states.push(state);
     }
     states
@@ -211,12 +213,15 @@ type Share = BTreeMap<GroupId, SlotSet>;
 fn shares(copies: &[GroupCopy], new_root: &State) -> Vec<Share> {
     let mut shares = vec![Share::new(); copies.len()];
     for slot in SlotSet::from_iter(copies.iter().flat_map(|copy| copy.state.owned_slots())) {
-        let owners = copies.iter().enumerate().filter(|(_, copy)| copy.state.owns_slot(slot));
+        let owners = copies.iter().enumerate().filter(|(_, copy)| copy.state.layout.owns_slot(slot));
         let last = owners.min_by_key(|(_, GroupCopy { state, .. })| {
-            Reverse((state.generation(), plant!("recovery-ignores-epochs", state.ownership(slot).epoch, 0)))
+            Reverse((
+                state.backups.generation(),
+                plant!("recovery-ignores-epochs", state.layout.ownership(slot).epoch, 0),
+            ))
         });
         if let Some((at, _)) = last {
-            shares[at].entry(new_root.ownership(slot).group).or_default().insert(slot);
+            shares[at].entry(new_root.layout.ownership(slot).group).or_default().insert(slot);
         }
     }
     shares
@@ -225,10 +230,10 @@ fn shares(copies: &[GroupCopy], new_root: &State) -> Vec<Share> {
 /// A finished move has raised its target's number, but the target's other slots are as old as in `unmoved`.
 fn coverage(copies: &[GroupCopy], unmoved: Vec<State>, shares: &[Share]) -> Coverage {
     let mut coverage = Coverage::default();
-    let generation = copies[0].state.generation();
+    let generation = copies[0].state.backups.generation();
     for ((copy, unmoved), share) in copies.iter().zip(unmoved).zip(shares) {
         let (own, moved): (SlotSet, SlotSet) =
-            share.values().flatten().copied().partition(|slot| unmoved.owns_slot(*slot));
+            share.values().flatten().copied().partition(|slot| unmoved.layout.owns_slot(*slot));
         coverage.add(&unmoved, &own, generation);
         coverage.add(&copy.state, &moved, generation);
     }
@@ -246,7 +251,7 @@ fn deal_slots(copies: Vec<GroupCopy>, shares: Vec<Share>, states: &mut [State]) 
         }
         if used.is_empty() || !share.is_empty() {
             let slots = share.values().flatten().filter(|slot| slot.volume().is_none()).count();
-            used.push(UsedCopy { group: state.group(), source, time: state.time(), slots });
+            used.push(UsedCopy { group: state.layout.group(), source, time: state.time(), slots });
         }
     }
     used
@@ -254,18 +259,13 @@ fn deal_slots(copies: Vec<GroupCopy>, shares: Vec<Share>, states: &mut [State]) 
 
 /// Drops all that refers to a session, or to the number or the log of an old group.
 fn forget_old_groups(state: &mut State) {
-    for session in Vec::from_iter(state.sessions()) {
+    for session in Vec::from_iter(state.sessions.ids()) {
         sessions::end(state, session);
     }
-    state.ended_tenures = Default::default();
-    state.ended_directories = Default::default();
-    state.points = Default::default();
-    state.added_groups = Default::default();
-    state.placed_leaders = Default::default();
-    state.placements = Default::default();
-    state.removals = Default::default();
-    state.commit_records = Default::default();
-    state.departure = Default::default();
-    state.arrivals = Default::default();
+    state.delegations.forget_ended();
+    state.backups.points = Default::default();
+    state.layout.forget_groups();
+    state.transactions.forget_commits();
+    state.moves.forget_all();
     state.staged = Default::default();
 }

@@ -48,7 +48,7 @@ pub(super) fn relink(states: &mut [State], now: WallTime) -> Result<Relinked, St
     if namespace.inode(InodeId::ROOT).is_none() {
         // Its permissions are unknown, and may have protected all below it.
         let root = Inode::directory(InodeId::ROOT, 0o700, 0, 0, now);
-        namespace.owner(InodeId::ROOT).inodes.insert(InodeId::ROOT, root);
+        namespace.owner(InodeId::ROOT).namespace.insert_inode(InodeId::ROOT, root);
     }
     namespace.collect_names();
     namespace.break_cycles();
@@ -62,7 +62,7 @@ pub(super) fn relink(states: &mut [State], now: WallTime) -> Result<Relinked, St
 
 impl Namespace<'_> {
     fn position(&self, inode: InodeId) -> usize {
-        self.states[0].owner_of(inode).0 as usize - 1
+        self.states[0].layout.owner_of(inode).0 as usize - 1
     }
 
     fn owner(&mut self, inode: InodeId) -> &mut State {
@@ -71,7 +71,7 @@ impl Namespace<'_> {
     }
 
     fn inode(&self, inode: InodeId) -> Option<&Inode> {
-        self.states[self.position(inode)].inodes.get(&inode)
+        self.states[self.position(inode)].namespace.inodes().get(&inode)
     }
 
     fn names_of_file(&self, inode: InodeId) -> usize {
@@ -81,13 +81,13 @@ impl Namespace<'_> {
 
     fn drop_name(&mut self, key: EntryKey) {
         probe!("a recovery drops a name");
-        self.owner(key.directory).entries.remove(&key);
+        self.owner(key.directory).namespace.remove_entry(&key);
         self.report.dropped_names += 1;
     }
 
     fn collect_names(&mut self) {
         for position in 0..self.states.len() {
-            for (key, entry) in self.states[position].entries.clone().iter() {
+            for (key, entry) in self.states[position].namespace.entries().clone().iter() {
                 self.collect_name(*key, entry);
             }
         }
@@ -119,7 +119,7 @@ impl Namespace<'_> {
 
     /// Leaves out orphans and the trash: they were removed on purpose.
     fn nameless(&self) -> Vec<(InodeId, FileKind)> {
-        let inodes = self.states.iter().flat_map(|state| state.inodes.iter());
+        let inodes = self.states.iter().flat_map(|state| state.namespace.inodes().iter());
         let nameless = inodes.filter(|(id, inode)| match inode.is_directory() {
             true => **id != InodeId::ROOT && !is_unplaced(**id, inode) && !self.directories.contains_key(id),
             false => inode.links > 0 && self.names_of_file(**id) == 0,
@@ -133,8 +133,10 @@ impl Namespace<'_> {
         let root = self.owner(InodeId::ROOT);
         let directory = root.next_id(0, IdKind::Directory, InodeId::ROOT.slot());
         let directory = directory.ok_or("no inode number is left for lost+found")?;
-        root.reserve_id(directory);
-        self.owner(directory).inodes.insert(directory, Inode::directory(InodeId::ROOT, 0o700, 0, 0, now));
+        root.namespace.reserve_id(directory);
+        self.owner(directory)
+            .namespace
+            .insert_inode(directory, Inode::directory(InodeId::ROOT, 0o700, 0, 0, now));
         let name = self.add_name(InodeId::ROOT, LOST_AND_FOUND, directory, FileKind::Directory);
         self.report.found.push((name, inodes.len()));
         for (inode, kind) in inodes {
@@ -150,7 +152,7 @@ impl Namespace<'_> {
         for number in 1_u64.. {
             let name = Name::new(text.clone()).expect("a valid name");
             if let EntryLookup::Free(key) = state.lookup_entry(directory, &name) {
-                state.entries.insert(key, EntryRecord::new(&name, inode, kind));
+                state.namespace.insert_entry(key, EntryRecord::new(&name, inode, kind));
                 match kind {
                     FileKind::Directory => _ = self.directories.insert(inode, key),
                     _ => self.files.push(inode),
@@ -166,7 +168,7 @@ impl Namespace<'_> {
         let mut subdirectories: BTreeMap<InodeId, usize> = BTreeMap::new();
         self.directories.values().for_each(|name| *subdirectories.entry(name.directory).or_default() += 1);
         for position in 0..self.states.len() {
-            for (id, inode) in self.states[position].inodes.clone().iter() {
+            for (id, inode) in self.states[position].namespace.inodes().clone().iter() {
                 let links = match inode.is_directory() {
                     true => 2 + subdirectories.get(id).unwrap_or(&0),
                     false => self.names_of_file(*id),
@@ -178,7 +180,7 @@ impl Namespace<'_> {
                     continue;
                 }
                 let state = &mut self.states[position];
-                state.inodes.change(id, |inode| {
+                state.namespace.change_inode(id, |inode| {
                     inode.add_links(gained);
                     parent.into_iter().for_each(|parent| inode.set_parent(parent));
                 });

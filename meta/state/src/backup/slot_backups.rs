@@ -4,7 +4,7 @@
 //! groups hold its slices from its [barrier](mooseng_meta_server::backup::barrier) until they learn that it has ended.
 
 use crate::store::field::keyed_records;
-use crate::{State, fields};
+use crate::{Backups, Scalars, State, fields};
 use mooseng_core::id::SliceId;
 use mooseng_core::plant;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,39 +32,25 @@ impl HeldBackups {
     }
 }
 
-impl State {
-    /// Holds the slices that this group has granted so far.
-    pub(crate) fn hold_for_backup(&mut self, backup: u64) {
-        for (slot, next) in self.slice_counters.clone().iter() {
-            self.add_slot_backup(*slot, backup, next.0);
-        }
-    }
-
+impl Backups {
     fn add_slot_backup(&mut self, slot: u16, backup: u64, counter: u64) {
         let mut record = self.slot_backups.get(&slot).cloned().unwrap_or_default();
         record.0.insert(backup, counter);
         self.slot_backups.insert(slot, record);
     }
 
-    /// Does the backup hold every slice that this state refers to?
-    pub fn is_held_by(&self, backup: u64) -> bool {
-        self.slice_counters
-            .iter()
-            .all(|(slot, next)| self.backups_of(*slot).any(|one| one == (backup, next.0)))
-    }
-
-    fn backups_of(&self, slot: u16) -> impl Iterator<Item = (u64, u64)> {
+    fn of_slot(&self, slot: u16) -> impl Iterator<Item = (u64, u64)> {
         let record = self.slot_backups.get(&slot);
         record.into_iter().flat_map(|record| &record.0).map(|(backup, counter)| (*backup, *counter))
     }
 
     /// A log index of the root group after all backups that have reached the slice's slot, and after no other.
-    pub(super) fn index_after_backups(&self, slice: SliceId) -> u64 {
-        self.backups_of(slice.slot().get()).last().map_or(0, |(backup, _)| backup.saturating_add(1))
+    pub(crate) fn index_after_backups(&self, slice: SliceId) -> u64 {
+        self.of_slot(slice.slot().get()).last().map_or(0, |(backup, _)| backup.saturating_add(1))
     }
 
-    pub(super) fn is_needed(&self, slice: SliceId, released: u64) -> bool {
-        self.backups_of(slice.slot().get()).any(|(backup, counter)| {
+    pub(crate) fn is_needed(&self, slice: SliceId, released: u64) -> bool {
+        self.of_slot(slice.slot().get()).any(|(backup, counter)| {
             plant!("backup-holds-later-slices", slice.counter() < counter, true) && released > backup
         })
     }
@@ -72,16 +58,16 @@ impl State {
     /// Rises whenever a held slice may lose its last backup. It is 0 after loading an image.
     ///
     /// The records cannot show that: an aborted backup leaves them as they were before it.
-    pub fn backups_ended_at(&self) -> u64 {
-        self.backups_ended_at
+    pub fn ended_at(&self) -> u64 {
+        self.ended_at
     }
 
-    pub fn has_ended_backups(&self, held: &HeldBackups) -> bool {
+    pub fn has_ended(&self, held: &HeldBackups) -> bool {
         self.slot_backups.iter().flat_map(|(_, record)| record.0.keys()).any(|backup| held.has_ended(*backup))
     }
 
-    pub(crate) fn end_backups(&mut self, held: &HeldBackups) {
-        self.backups_ended_at = self.applied();
+    pub(crate) fn end(&mut self, scalars: &Scalars, held: &HeldBackups) {
+        self.ended_at = scalars.applied;
         for (slot, record) in self.slot_backups.clone().iter() {
             let mut kept = record.clone();
             kept.0.retain(|backup, _| !held.has_ended(*backup));
@@ -91,5 +77,22 @@ impl State {
                 self.slot_backups.insert(*slot, kept);
             }
         }
+    }
+}
+
+impl State {
+    /// Holds the slices that this group has granted so far.
+    pub(crate) fn hold_for_backup(&mut self, backup: u64) {
+        for (slot, next) in self.data.slice_counters().clone().iter() {
+            self.backups.add_slot_backup(*slot, backup, next.0);
+        }
+    }
+
+    /// Does the backup hold every slice that this state refers to?
+    pub fn is_held_by(&self, backup: u64) -> bool {
+        self.data
+            .slice_counters()
+            .iter()
+            .all(|(slot, next)| self.backups.of_slot(*slot).any(|one| one == (backup, next.0)))
     }
 }

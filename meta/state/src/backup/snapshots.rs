@@ -29,9 +29,10 @@ impl Coverage {
     /// Adds the slots that a copy supplies. `generation` is that of the catalog.
     pub(super) fn add(&mut self, copy: &State, slots: &SlotSet, generation: u64) {
         for scope in BTreeSet::from_iter(slots.iter().map(|slot| slot.volume())) {
-            let own = copy.snapshot_numbers(scope);
+            let own = copy.undo.snapshot_numbers(scope);
             let common = self.common.entry(scope).or_insert(own);
-            let current = if copy.generation() == generation { own.current } else { SnapshotNumber(0) };
+            let current =
+                if copy.backups.generation() == generation { own.current } else { SnapshotNumber(0) };
             *common = Numbers { current: common.current.min(current), ended: common.ended.max(own.ended) };
             self.highest = self.highest.max(own.current);
             if scope.is_none() {
@@ -58,8 +59,8 @@ pub(super) fn reconcile(
 ) -> Vec<SnapshotRecord> {
     let numbers = Numbers { current: coverage.highest_of_groups, ..coverage.common(None) };
     states.iter_mut().for_each(|state| state.raise_snapshot_numbers(None, numbers));
-    states[0].decide_snapshot_numbers(coverage.highest);
-    let catalog = states[0].catalog();
+    states[0].snapshots.decide_snapshot_numbers(coverage.highest);
+    let catalog = states[0].snapshots.catalog();
     let mut dropped = BTreeSet::new();
     let mut covered = Directories::new();
     for snapshot in catalog.all() {
@@ -72,11 +73,11 @@ pub(super) fn reconcile(
     if !is_one_instant {
         Walk { states, broken: &mut dropped }.run(covered);
         // The groups may have judged by a later catalog.
-        states.iter_mut().for_each(State::forget_verdicts);
+        states.iter_mut().for_each(|state| state.undo.forget_verdicts());
     }
     for number in &dropped {
         probe!("a recovery drops a snapshot");
-        states[0].remove_snapshot(*number);
+        states[0].snapshots.remove(*number);
     }
     dropped.iter().filter_map(|number| catalog.record(*number).cloned()).collect()
 }
@@ -92,7 +93,7 @@ struct Walk<'a> {
 
 impl<'a> Walk<'a> {
     fn owner(&self, inode: InodeId) -> &'a State {
-        &self.states[self.states[0].owner_of(inode).0 as usize - 1]
+        &self.states[self.states[0].layout.owner_of(inode).0 as usize - 1]
     }
 
     fn run(&mut self, roots: Directories) {
@@ -100,7 +101,7 @@ impl<'a> Walk<'a> {
         while let Some((directory, mut numbers)) = left.pop() {
             self.require(directory, &numbers);
             numbers.retain(|number| !self.broken.contains(number));
-            let alike = if self.owner(directory).has_past(directory) { 1 } else { usize::MAX };
+            let alike = if self.owner(directory).undo.has_past(directory) { 1 } else { usize::MAX };
             let mut children = Directories::new();
             numbers.chunks(alike).for_each(|numbers| self.list(directory, numbers, &mut children));
             left.extend(children);
@@ -112,7 +113,7 @@ impl<'a> Walk<'a> {
         for number in numbers {
             if owner.attr_at(*number, inode).is_err() {
                 self.broken.insert(*number);
-            } else if !owner.has_past(inode) {
+            } else if !owner.undo.has_past(inode) {
                 break;
             }
         }

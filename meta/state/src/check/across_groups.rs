@@ -30,7 +30,10 @@ impl CrossCheck {
     pub fn of_all(states: &[State]) -> Vec<Defect> {
         let mut check = Self::default();
         check.add_commits(
-            states.iter().flat_map(State::commit_records).map(|(id, commit)| (id, commit.clone())),
+            states
+                .iter()
+                .flat_map(|state| state.transactions.commit_records())
+                .map(|(id, commit)| (id, commit.clone())),
         );
         states.iter().for_each(|state| check.add(state.clone()));
         check.defects()
@@ -41,22 +44,25 @@ impl CrossCheck {
     }
 
     pub fn add(&mut self, mut state: State) {
-        for (intent, _) in state.intents.clone().iter() {
+        for (intent, _) in state.transactions.intents_table().clone().iter() {
             state.resolve(*intent, self.commits.get(intent));
         }
         self.totals.add(&state);
 
         let mut local = Vec::new();
-        for (key, entry) in state.entries.iter() {
-            if entry.kind() != FileKind::Directory && state.owns(entry.inode()) {
+        for (key, entry) in state.namespace.entries().iter() {
+            if entry.kind() != FileKind::Directory && state.layout.owns(entry.inode()) {
                 local.push(entry.inode());
             } else {
                 self.names.entry(entry.inode()).or_default().push((entry.kind(), key.directory));
             }
         }
         local.sort_unstable();
-        for (id, inode) in
-            state.inodes.iter().filter(|(id, inode)| **id != InodeId::ROOT && !is_unplaced(**id, inode))
+        for (id, inode) in state
+            .namespace
+            .inodes()
+            .iter()
+            .filter(|(id, inode)| **id != InodeId::ROOT && !is_unplaced(**id, inode))
         {
             let names =
                 local.partition_point(|other| other <= id) - local.partition_point(|other| other < id);

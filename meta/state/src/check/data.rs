@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// Checks that the cuts of a file do not overlap, even if the file was removed.
 fn check_cuts(state: &State) -> Result<(), String> {
     let mut before = None;
-    for (border, cut) in state.cuts.iter() {
+    for (border, cut) in state.data.cuts().iter() {
         let overlaps = before.is_some_and(|(inode, end)| inode == border.inode && end > cut.from);
         if overlaps || cut.from >= border.end {
             return Err(format!(
@@ -46,7 +46,9 @@ pub(super) fn check_extents(state: &State, defects: &mut Defects) {
         if extent.end() > attr.size {
             return error("extends past the end of the file");
         }
-        let Some(used) = state.slice_use(inode, extent.slice) else { return error("the slice is not live") };
+        let Some(used) = state.data.slice_use(inode, extent.slice) else {
+            return error("the slice is not live");
+        };
         if extent.slice_end() > u64::from(used.length) {
             return error("extends past the end of the slice");
         }
@@ -57,7 +59,7 @@ pub(super) fn check_extents(state: &State, defects: &mut Defects) {
         Ok(())
     };
     state.extents().for_each(|(inode, extent)| defects.add(inode, check_extent(inode, extent)));
-    for (inode, record) in state.inodes.iter() {
+    for (inode, record) in state.namespace.inodes().iter() {
         let covered = files.get(inode).map_or(0, |file| file.bytes);
         if record.covered() != covered {
             defects.add(
@@ -71,20 +73,21 @@ pub(super) fn check_extents(state: &State, defects: &mut Defects) {
 /// Checks that exactly the inline slices have data in the state, and that their extents are indexed.
 pub(super) fn check_inline(state: &State) -> Result<(), String> {
     let mut count = 0;
-    for (slice, live) in state.live.iter().filter(|(_, live)| live.is_inline()) {
-        let bytes = state.inline.get(slice).map_or(0, |record| record.bytes.len());
+    for (slice, live) in state.data.live().iter().filter(|(_, live)| live.is_inline()) {
+        let bytes = state.data.inline().get(slice).map_or(0, |record| record.bytes.len());
         if bytes != live.length as usize {
             return Err(format!("slice {slice} has length {}, but {bytes} inline bytes", live.length));
         }
         count += 1;
     }
-    if count != state.inline.len() {
+    if count != state.data.inline().len() {
         return Err("the state has bytes of a slice that is not inline".into());
     }
-    let referring = state.extents.iter().filter(|(_, extent)| state.inline.get(&extent.slice).is_some());
+    let referring =
+        state.data.extents().iter().filter(|(_, extent)| state.data.inline().get(&extent.slice).is_some());
     let referring: Vec<_> = referring.map(|(key, extent)| (extent.slice, key)).collect();
-    let found = referring.iter().filter(|extent| state.inline_extents.contains(extent)).count();
-    if found != referring.len() || found != state.inline_extents.len() {
+    let found = referring.iter().filter(|extent| state.data.inline_extents().contains(extent)).count();
+    if found != referring.len() || found != state.data.inline_extents().len() {
         return Err(format!("{} extents refer to inline slices, but {found} are indexed", referring.len()));
     }
     Ok(())
@@ -92,26 +95,28 @@ pub(super) fn check_inline(state: &State) -> Result<(), String> {
 
 pub(super) fn check_slices(state: &State) -> Result<(), String> {
     let mut extents: BTreeMap<SliceId, (u32, u64)> = BTreeMap::new();
-    let own = state.all_extents().filter(|(inode, extent)| inode.slot() == extent.slice.slot());
-    let loans =
-        state.loans().filter_map(|(slice, _)| Some((slice, state.resolve_record(slice)?.plain_length)));
+    let own = state.data.all_extents().filter(|(inode, extent)| inode.slot() == extent.slice.slot());
+    let loans = state
+        .data
+        .loans()
+        .filter_map(|(slice, _)| Some((slice, state.data.resolve_record(slice)?.plain_length)));
     for (slice, length) in own.map(|(_, extent)| (extent.slice, extent.length)).chain(loans) {
-        let (count, bytes) = extents.entry(state.stored_id(slice)).or_default();
+        let (count, bytes) = extents.entry(state.data.stored_id(slice)).or_default();
         *count += 1;
         *bytes += u64::from(length);
     }
     let granted = |slice: SliceId| {
-        let next = state.next_slice_counter(slice.slot());
+        let next = state.data.next_slice_counter(&state.backups, &state.layout, slice.slot());
         if slice.counter() < next {
             Ok(())
         } else {
             Err(format!("slice {slice} exists, and will be allocated again"))
         }
     };
-    for (slice, live) in state.live.iter() {
+    for (slice, live) in state.data.live().iter() {
         granted(*slice)?;
         let (referring, bytes) = extents.get(slice).copied().unwrap_or_default();
-        let is_held = state.is_held(*slice);
+        let is_held = state.data.is_held(*slice);
         if (referring == 0) != is_held || referring + u32::from(is_held) != live.extents {
             return Err(format!("slice {slice} counts {} extents, but there are {referring}", live.extents));
         }
@@ -122,36 +127,37 @@ pub(super) fn check_slices(state: &State) -> Result<(), String> {
         if !live.is_inline() && parts != usize::from(live.class.parts()) {
             return Err(format!("slice {slice} has the wrong number of parts for its class"));
         }
-        if state.garbage.get(slice).is_some() || state.pending.get(slice).is_some() {
+        if state.data.garbage_table().get(slice).is_some() || state.data.pending_table().get(slice).is_some()
+        {
             return Err(format!("slice {slice} is live, and {:?} too", state.slice_state(*slice)));
         }
     }
     check_usage(state)?;
     state.check_part_index()?;
     state.check_formats()?;
-    state.check_aliases()?;
+    state.data.check_aliases()?;
     if let Some((slice, _)) =
-        state.slice_marks.iter().find(|(slice, _)| state.resolve_record(**slice).is_none())
+        state.data.slice_marks().iter().find(|(slice, _)| state.data.resolve_record(**slice).is_none())
     {
         return Err(format!("slice {slice} has a mark, but is not live"));
     }
-    for (slice, _) in state.garbage.iter() {
+    for (slice, _) in state.data.garbage_table().iter() {
         granted(*slice)?;
-        if state.pending.get(slice).is_some() {
+        if state.data.pending_table().get(slice).is_some() {
             return Err(format!("slice {slice} is both garbage and pending"));
         }
     }
-    for (slice, pending) in state.pending.iter() {
+    for (slice, pending) in state.data.pending_table().iter() {
         granted(*slice)?;
-        if state.sessions.get(&pending.session).is_none() {
+        if state.sessions.records().get(&pending.session).is_none() {
             return Err(format!("slice {slice} is pending for {:?}, which does not exist", pending.session));
         }
-        if state.pending_of.get(&(pending.session, *slice)).is_none() {
+        if state.data.pending_of().get(&(pending.session, *slice)).is_none() {
             return Err(format!("slice {slice} is missing from its session's pending index"));
         }
         assert_eq!(state.slice_state(*slice), SliceState::Pending(pending.session));
     }
-    if state.pending.len() != state.pending_of.len() {
+    if state.data.pending_table().len() != state.data.pending_of().len() {
         return Err("the pending index has a slice that is not pending".into());
     }
     Ok(())
@@ -159,8 +165,8 @@ pub(super) fn check_slices(state: &State) -> Result<(), String> {
 
 fn check_usage(state: &State) -> Result<(), String> {
     let (mut usage, mut held) = (Usage::default(), 0);
-    for (slice, live) in state.live.iter() {
-        if state.is_held(*slice) && !live.is_inline() {
+    for (slice, live) in state.data.live().iter() {
+        if state.data.is_held(*slice) && !live.is_inline() {
             (usage.held, held) = (usage.held + u64::from(live.stored()), held + 1);
             continue;
         }
@@ -168,13 +174,13 @@ fn check_usage(state: &State) -> Result<(), String> {
         usage.dead += u64::from(live.dead());
         usage.inline += u64::from(live.inline_bytes());
     }
-    if held != state.held_count() {
+    if held != state.data.held_count() {
         return Err("a slice is held for a backup, but is not on chunk servers".into());
     }
-    if usage != state.usage() {
-        return Err(format!("slices take {usage:?}, not {:?}", state.usage()));
+    if usage != state.data.usage() {
+        return Err(format!("slices take {usage:?}, not {:?}", state.data.usage()));
     }
-    if state.usage != state.count_usage() {
+    if *state.data.usage_table() != state.data.count_usage() {
         return Err("a slice counts in the usage of another slot".into());
     }
     Ok(())

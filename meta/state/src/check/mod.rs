@@ -71,8 +71,8 @@ pub fn defects(state: &State) -> Vec<Defect> {
     if !defects.0.is_empty() {
         return defects.0;
     }
-    defects.add(None, state.check_catalog());
-    defects.add(None, state.check_last_moves());
+    defects.add(None, state.snapshots.check_catalog(&state.layout));
+    defects.add(None, state.last_moves.check_last_moves(&state.trash, &state.namespace));
     if state.hash() != state.hash_from_scratch() {
         defects.add(None, Err("the incremental hash differs from the recomputed hash".into()));
     }
@@ -80,14 +80,14 @@ pub fn defects(state: &State) -> Vec<Defect> {
     for check in [check_owners, check_locks, check_targets, check_reachable, check_counters, check_sessions] {
         defects.add(None, check(state));
     }
-    defects.add(None, state.check_acls());
+    defects.add(None, state.namespace.check_acls());
     defects.add(None, state.check_trash());
-    defects.add(None, state.check_intents());
+    defects.add(None, state.transactions.check_intents(&state.layout));
     defects.add(None, state.check_slot_records());
     data::check_extents(state, &mut defects);
     defects.add(None, data::check_inline(state));
     defects.add(None, data::check_slices(state));
-    defects.add(None, state.check_loans());
+    defects.add(None, state.data.check_loans(&state.transactions));
     defects.add(None, state.check_undo());
     defects.add(None, state.check_volumes());
     defects.add(None, state.check_delegations());
@@ -101,25 +101,30 @@ pub fn defects(state: &State) -> Vec<Defect> {
 
 fn check_namespace(state: &State, defects: &mut Defects) {
     let counts = check_entries(state, defects);
-    for (id, record) in state.inodes.iter() {
+    for (id, record) in state.namespace.inodes().iter() {
         defects.add(*id, check_inode(state, *id, record, counts.get(id).unwrap_or(&LinkCounts::default())));
     }
 }
 
 /// Checks that orphans and extended attributes have an inode.
 fn check_owners(state: &State) -> Result<(), String> {
-    if let Some((id, _)) = state.orphans.iter().find(|(id, _)| state.inodes.get(id).is_none()) {
+    if let Some((id, _)) =
+        state.namespace.orphans().iter().find(|(id, _)| state.namespace.inodes().get(id).is_none())
+    {
         return Err(format!("the orphan {id} does not exist"));
     }
-    if let Some((key, _)) = state.xattrs.iter().find(|(key, _)| state.inodes.get(&key.inode).is_none()) {
+    if let Some((key, _)) =
+        state.namespace.xattrs().iter().find(|(key, _)| state.namespace.inodes().get(&key.inode).is_none())
+    {
         return Err(format!("{:?} has an extended attribute and does not exist", key.inode));
     }
-    let is_unmarked = |inode| state.inodes.get(&inode).is_some_and(|record| !record.may_have_xattrs());
-    if let Some((key, _)) = state.xattrs.iter().find(|(key, _)| is_unmarked(key.inode)) {
+    let is_unmarked =
+        |inode| state.namespace.inodes().get(&inode).is_some_and(|record| !record.may_have_xattrs());
+    if let Some((key, _)) = state.namespace.xattrs().iter().find(|(key, _)| is_unmarked(key.inode)) {
         return Err(format!("{:?} has an extended attribute and no mark for it", key.inode));
     }
-    for (id, record) in state.inodes.iter().filter(|(_, record)| record.may_have_xattrs()) {
-        if record.xattr_kib != charged_kib(state.xattr_lengths(*id)) {
+    for (id, record) in state.namespace.inodes().iter().filter(|(_, record)| record.may_have_xattrs()) {
+        if record.xattr_kib != charged_kib(state.namespace.xattr_lengths(*id)) {
             return Err(format!("{id}: its extended attributes are miscounted"));
         }
     }
@@ -151,13 +156,15 @@ fn check_entries(state: &State, defects: &mut Defects) -> BTreeMap<InodeId, Link
         if !entry::bucket(entry.name(), state.config.name_hash_bits).contains(&cookie) {
             return error("the cookie does not match the name's hash");
         }
-        let Some(parent) = state.inodes.get(&directory) else { return error("the directory does not exist") };
+        let Some(parent) = state.namespace.inodes().get(&directory) else {
+            return error("the directory does not exist");
+        };
         if !parent.is_directory() {
             return error("not a directory");
         }
         let inode = entry.inode();
-        match state.inodes.get(&inode) {
-            None if state.owns(inode) => return error("dangling entry"),
+        match state.namespace.inodes().get(&inode) {
+            None if state.layout.owns(inode) => return error("dangling entry"),
             Some(record) if record.kind != entry.kind() => return error("the kind differs from the inode's"),
             _ => {}
         }
@@ -167,19 +174,23 @@ fn check_entries(state: &State, defects: &mut Defects) -> BTreeMap<InodeId, Link
         counts.entry(directory).or_default().subdirectories += u32::from(entry.kind() == FileKind::Directory);
         Ok(())
     };
-    state.entries.iter().for_each(|(key, entry)| defects.add(key.directory, count_entry(*key, entry)));
+    state
+        .namespace
+        .entries()
+        .iter()
+        .for_each(|(key, entry)| defects.add(key.directory, count_entry(*key, entry)));
     counts
 }
 
 /// Has this group always owned every slot?
 fn has_all_names(state: &State) -> bool {
-    state.slot_table().is_single() && state.owns(InodeId::ROOT)
+    state.layout.slot_table().is_single() && state.layout.owns(InodeId::ROOT)
 }
 
 fn check_inode(state: &State, id: InodeId, record: &Inode, count: &LinkCounts) -> Result<(), String> {
     let names = count.names;
     let links = u32::from(record.links).saturating_add(state.surplus_links(id));
-    if !state.owns(id) {
+    if !state.layout.owns(id) {
         return Err(format!("{id} belongs to another group"));
     }
     if names == 0 && volumes::is_held_file(id) {
@@ -188,7 +199,7 @@ fn check_inode(state: &State, id: InodeId, record: &Inode, count: &LinkCounts) -
     // Other groups may have further names.
     let may_be_part_of = |expected: u32| !has_all_names(state) && names <= expected;
     if !record.is_directory() {
-        let is_removed = state.is_orphan(id) || record.is_hidden();
+        let is_removed = state.namespace.is_orphan(id) || record.is_hidden();
         if (names != links && !may_be_part_of(links)) || (links == 0) != is_removed {
             return Err(format!("{id}: a file with {names} names has {links} links"));
         }
@@ -217,12 +228,13 @@ fn check_inode(state: &State, id: InodeId, record: &Inode, count: &LinkCounts) -
 
 /// Checks that no two owners hold conflicting locks, and that each lock's inode and session exist.
 fn check_locks(state: &State) -> Result<(), String> {
-    for (inode, session, lock) in state.locks() {
+    for (inode, session, lock) in state.locks.all() {
         let is_foreign = inode.volume().is_some() && volumes::is_foreign(session);
-        if state.inodes.get(&inode).is_none() || !(is_foreign || state.has_session(session)) {
+        if state.namespace.inodes().get(&inode).is_none() || !(is_foreign || state.sessions.contains(session))
+        {
             return Err(format!("{inode} is locked by {session}, and one of them does not exist"));
         }
-        if let Some((other, _)) = state.conflicting_lock(inode, session, &lock) {
+        if let Some((other, _)) = state.locks.conflicting_lock(inode, session, &lock) {
             return Err(format!("{inode} is locked by {session} and {other}, and their locks conflict"));
         }
     }
@@ -231,14 +243,16 @@ fn check_locks(state: &State) -> Result<(), String> {
 
 /// Checks that every symlink has a target as long as its size, and that no other inode has one.
 fn check_targets(state: &State) -> Result<(), String> {
-    for (id, record) in state.inodes.iter().filter(|(_, record)| record.kind == FileKind::Symlink) {
-        if state.targets.get(id).map(SymlinkTarget::len) != Some(record.size()) {
+    for (id, record) in state.namespace.inodes().iter().filter(|(_, record)| record.kind == FileKind::Symlink)
+    {
+        if state.namespace.targets().get(id).map(SymlinkTarget::len) != Some(record.size()) {
             return Err(format!("{id}: the symlink's size differs from its target's length"));
         }
     }
-    let links = state.inodes.iter().filter(|(_, record)| record.kind == FileKind::Symlink).count();
-    if links != state.targets.len() {
-        return Err(format!("{} targets for {links} symbolic links", state.targets.len()));
+    let links =
+        state.namespace.inodes().iter().filter(|(_, record)| record.kind == FileKind::Symlink).count();
+    if links != state.namespace.targets().len() {
+        return Err(format!("{} targets for {links} symbolic links", state.namespace.targets().len()));
     }
     Ok(())
 }
@@ -247,14 +261,14 @@ fn check_reachable(state: &State) -> Result<(), String> {
     if !has_all_names(state) {
         return Ok(());
     }
-    let directories = state.inodes.iter().filter(|(_, record)| record.is_directory()).count();
-    let unplaced = state.inodes.iter().filter(|(id, record)| volumes::is_unplaced(**id, record));
+    let directories = state.namespace.inodes().iter().filter(|(_, record)| record.is_directory()).count();
+    let unplaced = state.namespace.inodes().iter().filter(|(id, record)| volumes::is_unplaced(**id, record));
     let mut stack = Vec::from_iter(unplaced.map(|(id, _)| *id).chain([InodeId::ROOT]));
     let mut reached = BTreeSet::from_iter(stack.iter().copied());
     while let Some(directory) = stack.pop() {
-        for (_, entry) in state.entries_after(directory, 0) {
+        for (_, entry) in state.namespace.entries_after(directory, 0) {
             let inode = entry.inode();
-            if state.inodes.get(&inode).is_some_and(|record| record.is_directory()) {
+            if state.namespace.inodes().get(&inode).is_some_and(|record| record.is_directory()) {
                 if !reached.insert(inode) {
                     return Err(format!("{inode} is reached twice"));
                 }
@@ -269,13 +283,17 @@ fn check_reachable(state: &State) -> Result<(), String> {
 }
 
 fn check_counters(state: &State) -> Result<(), String> {
-    let members = state.volumes().into_iter().filter_map(|volume| state.volume_member(volume));
+    let members = state.volumes.ids().into_iter().filter_map(|volume| state.volume_member(volume));
     let regions = BTreeMap::from_iter(members.map(|member| (member.volume.id, member.region.get())));
-    for (id, _) in
-        state.inodes.iter().filter(|(id, _)| **id != InodeId::ROOT && state.owns_slot(id.birth_slot()))
+    for (id, _) in state
+        .namespace
+        .inodes()
+        .iter()
+        .filter(|(id, _)| **id != InodeId::ROOT && state.layout.owns_slot(id.birth_slot()))
     {
         let next = state
-            .counters
+            .namespace
+            .counters()
             .get(&id.birth_slot().get())
             .map_or(state.config.first_counter, |counter| counter.0);
         // Each region has its own counter for a volume.
@@ -285,7 +303,7 @@ fn check_counters(state: &State) -> Result<(), String> {
         }
     }
     if let Some((server, record)) =
-        state.replicas.iter().find(|(_, record)| record.replica.0 >= state.scalars.next_replica)
+        state.layout.replicas().iter().find(|(_, record)| record.replica.0 >= state.scalars.next_replica)
     {
         return Err(format!("{server} has {:?}, which will be allocated again", record.replica));
     }
@@ -293,25 +311,29 @@ fn check_counters(state: &State) -> Result<(), String> {
 }
 
 fn check_sessions(state: &State) -> Result<(), String> {
-    if state.sessions.len() != state.nonces.len() {
+    if state.sessions.records().len() != state.sessions.nonces().len() {
         return Err("a session without its nonce, or a nonce without its session".into());
     }
-    for (id, session) in state.sessions.iter() {
+    for (id, session) in state.sessions.records().iter() {
         if id.0 >= state.scalars.next_session {
             return Err(format!("{id} exists, and will be allocated again"));
         }
-        if state.nonces.get(&session.nonce) != Some(id) {
+        if state.sessions.nonces().get(&session.nonce) != Some(id) {
             return Err(format!("{id} is missing from the nonce index"));
         }
     }
-    if let Some((id, _)) = state.caching.iter().find(|(id, _)| state.sessions.get(id).is_none()) {
+    if let Some((id, _)) =
+        state.sessions.caching_table().iter().find(|(id, _)| state.sessions.records().get(id).is_none())
+    {
         return Err(format!("{id} is marked as caching but does not exist"));
     }
-    if let Some((key, _)) = state.volume_windows.iter().find(|(key, _)| !state.has_session(key.0)) {
+    if let Some((key, _)) =
+        state.sessions.volume_windows().iter().find(|(key, _)| !state.sessions.contains(key.0))
+    {
         return Err(format!("{:?} has a window for a volume but does not exist", key.0));
     }
-    for (key, cached) in state.answers.iter() {
-        let Some(low_water) = state.low_water(key.session, key.sequence) else {
+    for (key, cached) in state.sessions.answers().iter() {
+        let Some(low_water) = state.sessions.low_water(key.session, key.sequence) else {
             return Err(format!("a cached reply of {:?}, which does not exist", key.session));
         };
         let within = key.sequence.checked_sub(low_water);

@@ -4,7 +4,7 @@
 
 use crate::command::Reply;
 use crate::store::field::keyed_records;
-use crate::{State, fields};
+use crate::{Disks, State, fields};
 use mooseng_core::id::ServerId;
 use mooseng_core::label::Label;
 use mooseng_core::namespace::Refusal;
@@ -24,7 +24,7 @@ pub(crate) struct BucketRecord {
 fields!(struct BucketRecord { bucket, servers });
 keyed_records! { 25 => BucketRecord: Label, }
 
-impl State {
+impl Disks {
     pub fn has_bucket(&self, label: Label) -> bool {
         self.buckets.get(&label).is_some()
     }
@@ -100,12 +100,15 @@ mod tests {
         assert_eq!(apply_next(state, add(real, first)), Reply::Done);
         assert_eq!(apply_next(state, add(real, second)), Reply::Done);
         assert_eq!(apply_next(state, remove(first)), Reply::Done);
-        assert_eq!([first, second].map(|server| state.may_serve_bucket(server, label, real)), [false, true]);
+        assert_eq!(
+            [first, second].map(|server| state.disks.may_serve_bucket(server, label, real)),
+            [false, true]
+        );
         assert_eq!(apply_next(state, add(other, first)), Reply::Refused(Refusal::Conflict));
 
         apply_next(state, CommandKind::ServerMode { server: second, change: ModeChange::RetireByForce });
         assert_eq!(apply_next(state, add(other, first)), Reply::Done);
         assert_eq!(apply_next(state, remove(first)), Reply::Done);
-        assert!(!state.has_bucket(label));
+        assert!(!state.disks.has_bucket(label));
     }
 }

@@ -21,7 +21,7 @@ pub fn check_definition(
     for (number, stage) in (1..).zip(&new.stages) {
         check_stage(root, stage, disks, is_forced).map_err(|why| format!("stage {number}: {why}"))?;
     }
-    let old = root.classes.iter().find(|(_, old)| old.name == new.name);
+    let old = root.classes.records().iter().find(|(_, old)| old.name == new.name);
     match old.and_then(|(_, old)| old.key.as_ref()) {
         Some(key) if new.key.is_none() && !is_forced => Err(format!(
             "key: the data of {} would no longer be encrypted with {key}; add `--key {key}`, or accept that with --force",
@@ -56,11 +56,11 @@ fn check_stage(
     is_forced: bool,
 ) -> Result<(), String> {
     match (stage.redundancy, stage.pool) {
-        (Some(redundancy), Some(label)) if root.has_bucket(label) => {
+        (Some(redundancy), Some(label)) if root.disks.has_bucket(label) => {
             Err(format!("{label} is a bucket, which supplies the redundancy; leave out {redundancy}"))
         }
         (Some(redundancy), pool) => check_in_pool(redundancy, pool, disks, is_forced),
-        (None, Some(label)) if !root.has_bucket(label) => Err(format!(
+        (None, Some(label)) if !root.disks.has_bucket(label) => Err(format!(
             "no chunk server serves a bucket {label}; run `mooseng node add-bucket`, or add copies=N or ec=K+M for disks"
         )),
         (None, _) => Ok(()),
@@ -189,7 +189,7 @@ mod tests {
         let media =
             |stages: &[&str], key| ClassDefinition::parse("media", stages, Since::Write, key).unwrap();
         let mut root = State::new(StateConfig::default());
-        root.classes.insert(ClassId::new(1).unwrap(), media(&["copies=2"], Some("acme")));
+        root.classes.records.insert(ClassId::new(1).unwrap(), media(&["copies=2"], Some("acme")));
         let bucket = ServerId::of_bucket("token");
         root.apply_classes(&ClassCommand::AddBucket {
             label: "cloud".parse().unwrap(),

@@ -5,9 +5,24 @@ pub(crate) mod class_check;
 pub(crate) mod domains;
 pub(crate) mod mode;
 pub(crate) mod mode_command;
-pub(crate) mod part_index;
 mod pools;
 pub(crate) mod rebalance;
 pub(crate) mod rebalance_command;
 pub(crate) mod record;
 pub(crate) mod set_mode;
+
+use crate::store::subject::subject;
+use crate::{ChunkServerRecord, Rebalance, ServerMode, StateTable};
+
+subject! {
+    /// The chunk servers: one for each disk, and the buckets.
+    pub struct Disks {
+        tables {
+            chunk_servers: StateTable<ChunkServerRecord> => pub chunk_servers,
+            /// The chunk servers that are draining, in maintenance or retired.
+            server_modes: StateTable<ServerMode>,
+            rebalance: StateTable<Rebalance>,
+            buckets: StateTable<crate::chunk_servers::buckets::BucketRecord> => pub(crate) buckets,
+        }
+    }
+}

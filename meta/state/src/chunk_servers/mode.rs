@@ -1,9 +1,10 @@
 //! What the operator has ordered for a chunk server: a drain, maintenance, or its retirement. A server in normal
 //! service has no record. A retired server keeps its record for good, so that its number is never used again.
 
-use crate::State;
 use crate::fields;
+use crate::hosts::HostRecord;
 use crate::store::field::keyed_records;
+use crate::{Disks, Scalars, State};
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::id::ServerId;
 use mooseng_core::setting::Drain;
@@ -42,17 +43,17 @@ impl ServerMode {
     }
 }
 
-impl State {
-    pub fn server_mode(&self, server: ServerId) -> ServerMode {
+impl Disks {
+    pub fn mode(&self, server: ServerId) -> ServerMode {
         self.server_modes.get(&server).copied().unwrap_or_default()
     }
 
     /// The servers that are not in normal service, including the retired ones.
-    pub fn server_modes(&self) -> impl Iterator<Item = (ServerId, ServerMode)> + '_ {
+    pub fn modes(&self) -> impl Iterator<Item = (ServerId, ServerMode)> + '_ {
         self.server_modes.iter().map(|(server, mode)| (*server, *mode))
     }
 
-    pub fn set_server_mode(&mut self, server: ServerId, mode: ServerMode) {
+    pub fn set_mode(&mut self, server: ServerId, mode: ServerMode) {
         if mode == ServerMode::default() {
             self.server_modes.remove(&server);
         } else {
@@ -61,10 +62,16 @@ impl State {
     }
 
     /// Records that a server gets a part. That invalidates the check before its retirement.
-    pub(crate) fn note_new_part(&mut self, server: ServerId) {
-        let mode = self.server_mode(server);
+    pub(crate) fn note_new_part(&mut self, scalars: &Scalars, server: ServerId) {
+        let mode = self.mode(server);
         if mode.is_draining() {
-            self.set_server_mode(server, ServerMode { changed: self.applied(), ..mode });
+            self.set_mode(server, ServerMode { changed: scalars.applied, ..mode });
         }
+    }
+
+    /// A host is in maintenance while all its chunk servers are.
+    pub(crate) fn is_in_maintenance(&self, host: &HostRecord) -> bool {
+        let mut servers = host.chunk_servers().filter(|server| self.get(*server).is_some()).peekable();
+        servers.peek().is_some() && servers.all(|server| self.mode(server).maintenance.is_some())
     }
 }

@@ -1,6 +1,6 @@
 //! Which disks are in a pool, and which workers the setting `workers.label` admits.
 
-use crate::{ChunkServerRecord, State};
+use crate::{ChunkServerRecord, Disks, State};
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::label::{Label, Labels};
 use mooseng_core::setting::Setting;
@@ -12,33 +12,30 @@ impl ChunkServerRecord {
     }
 }
 
-impl State {
-    pub fn workers_label(&self) -> Option<Label> {
-        Label::from_raw(self.setting(Setting::WorkersLabel)?)
+impl Disks {
+    /// Changes with the record or the mode of any disk.
+    pub fn records_hash(&self) -> u128 {
+        self.chunk_servers.sum().wrapping_add(self.server_modes.sum())
     }
+}
 
+impl State {
     /// May the worker of this chunk server get jobs, and so see the data of files?
     pub fn admits_worker(&self, process: ServerId) -> bool {
-        let pool = self.workers_label();
-        pool.is_none() || self.chunk_servers().any(|(_, disk)| disk.process == process && disk.is_in(pool))
+        let pool = self.settings.workers_label();
+        pool.is_none() || self.disks.all().any(|(_, disk)| disk.process == process && disk.is_in(pool))
     }
 
     /// The labels that all disks of a chunk server have. The other groups copy them from the root group.
     pub(crate) fn labels_of_new_disk(&self, process: ServerId) -> Labels {
-        if self.group() != GroupId::ROOT {
+        if self.layout.group() != GroupId::ROOT {
             return Labels::default();
         }
-        let each =
-            self.chunk_servers().filter(|(_, disk)| disk.process == process).map(|(_, disk)| disk.labels);
+        let each = self.disks.all().filter(|(_, disk)| disk.process == process).map(|(_, disk)| disk.labels);
         let common = |one: Labels, other: Labels| {
             Labels::new(one.iter().filter(|label| other.contains(*label))).expect("a subset fits")
         };
         each.reduce(common).unwrap_or_default()
-    }
-
-    /// Changes with the record or the mode of any disk.
-    pub fn disks_hash(&self) -> u128 {
-        self.chunk_servers.sum().wrapping_add(self.server_modes.sum())
     }
 }
 
@@ -61,7 +58,7 @@ mod tests {
             rack: "".into(),
         };
         apply_next(state, command);
-        state.chunk_server(server).unwrap().labels.to_string()
+        state.disks.get(server).unwrap().labels.to_string()
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! The operator's last order to rebalance the chunk servers, and how it ended. [`mooseng_meta_maintenance::repair`] acts on it.
 
-use crate::State;
 use crate::command::{RebalanceChange, Reply};
 use crate::fields;
 use crate::store::field::keyed_records;
+use crate::{Disks, Scalars, State};
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::plant;
@@ -49,7 +49,7 @@ impl Rebalance {
     pub const THRESHOLDS_PERCENT: RangeInclusive<u32> = 1..=100;
 }
 
-impl State {
+impl Disks {
     /// The current or last rebalance.
     pub fn rebalance(&self) -> Option<Rebalance> {
         self.rebalance.get(&()).copied()
@@ -69,13 +69,13 @@ impl State {
             .is_none_or(|own| (own.started, own.is_stopped) < (order.started, order.is_stopped))
     }
 
-    pub(crate) fn apply_rebalance(&mut self, change: RebalanceChange) -> Reply {
+    pub(crate) fn apply_rebalance(&mut self, scalars: &Scalars, change: RebalanceChange) -> Reply {
         let record = match (change, self.running_rebalance()) {
             (RebalanceChange::Start { threshold_percent }, _) => {
                 if !Rebalance::THRESHOLDS_PERCENT.contains(&threshold_percent) {
                     return Reply::Refused(Refusal::Invalid);
                 }
-                Rebalance { started: self.applied(), threshold_percent, phase: RebalancePhase::Running }
+                Rebalance { started: scalars.applied, threshold_percent, phase: RebalancePhase::Running }
             }
             (RebalanceChange::Copy(order @ RebalanceOrder { started, threshold_percent, is_stopped }), _) => {
                 if started == 0 || !Rebalance::THRESHOLDS_PERCENT.contains(&threshold_percent) {

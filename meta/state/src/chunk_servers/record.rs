@@ -1,10 +1,10 @@
 //! A disk's replicated record: its chunk server, rack and kind. Liveness and free space come from heartbeats and
 //! are only in the leader's memory.
 
-use crate::State;
-use crate::fields;
 use crate::hosts::chunk_process;
 use crate::store::field::keyed_records;
+use crate::{Disks, State};
+use crate::{StateTable, fields};
 use mooseng_core::id::ServerId;
 use mooseng_core::label::{DiskKind, Labels};
 
@@ -26,24 +26,50 @@ fields!(struct ChunkServerRecord { address, rack, process, kind, labels }
     where |disk| disk.address.len().max(disk.rack.len()) <= LOCATION_BYTES_MAX);
 keyed_records! { 15 => ChunkServerRecord: ServerId where |server, _| *server != ServerId(0), }
 
-impl State {
+impl Disks {
     /// Does this chunk server have a registered disk?
     pub fn has_disks(&self, process: ServerId) -> bool {
-        self.chunk_server(process).is_some() || self.chunk_servers().any(|(_, disk)| disk.process == process)
+        self.get(process).is_some() || self.all().any(|(_, disk)| disk.process == process)
     }
 
+    pub fn all(&self) -> impl Iterator<Item = (ServerId, &crate::ChunkServerRecord)> + '_ {
+        self.chunk_servers.iter().map(|(server, record)| (*server, record))
+    }
+
+    pub fn get(&self, server: ServerId) -> Option<&crate::ChunkServerRecord> {
+        self.chunk_servers.get(&server)
+    }
+
+    pub fn register(&mut self, server: ServerId, record: ChunkServerRecord) {
+        self.chunk_servers.insert(server, record);
+    }
+
+    /// What a further group of a restored cluster begins with. Without the last rebalance, it would take an ended one for
+    /// a new order.
+    pub(crate) fn for_further_group(&self) -> Self {
+        Self { buckets: StateTable::default(), ..self.clone() }
+    }
+
+    pub fn unregister(&mut self, server: ServerId) {
+        self.chunk_servers.remove(&server);
+    }
+}
+
+impl State {
     /// May this chunk server register this disk?
     pub fn may_serve(&self, process: ServerId, disk: ServerId) -> bool {
         if disk == process {
             return true;
         }
-        if let Some((host, _)) = self.hosts().find(|(_, host)| host.chunk_servers().any(|own| own == disk)) {
+        if let Some((host, _)) =
+            self.hosts.all().find(|(_, host)| host.chunk_servers().any(|own| own == disk))
+        {
             return chunk_process(host) == process;
         }
-        match self.chunk_server(disk) {
+        match self.disks.get(disk) {
             Some(known) => known.process == process,
             // A restore forgets the disks that were added after the backup.
-            None => self.hosts().next().is_none() || self.generation() > 0,
+            None => self.hosts.all().next().is_none() || self.backups.generation() > 0,
         }
     }
 }

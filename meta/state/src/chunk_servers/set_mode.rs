@@ -12,14 +12,14 @@ const MODES_MAX: usize = 100_000;
 pub(crate) fn change(state: &mut State, server: ServerId, change: ModeChange) -> Reply {
     match changed_mode(state, server, change) {
         Ok(mode) => {
-            state.set_server_mode(server, mode);
+            state.disks.set_mode(server, mode);
             if mode.is_retired {
-                state.chunk_servers.remove(&server);
+                state.disks.unregister(server);
             }
             if let ModeChange::Label(labels) = change
-                && let Some(record) = state.chunk_server(server).cloned()
+                && let Some(record) = state.disks.get(server).cloned()
             {
-                state.chunk_servers.insert(server, ChunkServerRecord { labels, ..record });
+                state.disks.chunk_servers.insert(server, ChunkServerRecord { labels, ..record });
             }
             Reply::Done
         }
@@ -28,8 +28,8 @@ pub(crate) fn change(state: &mut State, server: ServerId, change: ModeChange) ->
 }
 
 fn changed_mode(state: &State, server: ServerId, change: ModeChange) -> Result<ServerMode, Refusal> {
-    let (mode, index) = (state.server_mode(server), state.applied());
-    if state.server_modes.get(&server).is_none() && state.server_modes.len() >= MODES_MAX {
+    let (mode, index) = (state.disks.mode(server), state.applied());
+    if state.disks.server_modes.get(&server).is_none() && state.disks.server_modes.len() >= MODES_MAX {
         return Err(Refusal::NoSpace);
     }
     let maintained = |left_ms| ServerMode {
@@ -40,7 +40,7 @@ fn changed_mode(state: &State, server: ServerId, change: ModeChange) -> Result<S
     match change {
         ModeChange::Retire { .. } | ModeChange::RetireByForce if mode.is_retired => Ok(mode),
         ModeChange::RetireByForce => Ok(retired),
-        _ if state.chunk_server(server).is_none() => Err(Refusal::NotFound),
+        _ if state.disks.get(server).is_none() => Err(Refusal::NotFound),
         ModeChange::Label(_) => Ok(mode),
         ModeChange::Drain(Drain::Off) => Ok(ServerMode { drain: Drain::Off, changed: 0, ..mode }),
         ModeChange::Drain(drain) => Ok(ServerMode { drain, changed: index, ..mode }),
@@ -49,7 +49,9 @@ fn changed_mode(state: &State, server: ServerId, change: ModeChange) -> Result<S
             Some(current) if current.since == since => Ok(maintained(left_ms)),
             _ => Err(Refusal::Conflict),
         },
-        ModeChange::Seal { .. } if state.group() == GroupId::ROOT => Ok(ServerMode { sealed: index, ..mode }),
+        ModeChange::Seal { .. } if state.layout.group() == GroupId::ROOT => {
+            Ok(ServerMode { sealed: index, ..mode })
+        }
         ModeChange::Seal { since } => Ok(ServerMode { sealed: mode.sealed.max(since), ..mode }),
         ModeChange::Unseal { map_index } if map_index < mode.sealed => Err(Refusal::Conflict),
         ModeChange::Unseal { .. } => {
@@ -57,7 +59,7 @@ fn changed_mode(state: &State, server: ServerId, change: ModeChange) -> Result<S
         }
         ModeChange::Retire { checked } => {
             let mut relevant =
-                state.server_modes().filter(|(other, mode)| *other == server || mode.is_retired);
+                state.disks.modes().filter(|(other, mode)| *other == server || mode.is_retired);
             let is_checked = mode.is_draining() && relevant.all(|(_, mode)| mode.changed <= checked);
             if is_checked { Ok(retired) } else { Err(Refusal::Conflict) }
         }

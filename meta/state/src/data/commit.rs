@@ -29,7 +29,7 @@ pub(crate) fn commit(
         }
     }
     let extents = &rules::placed(extents, attr.size, terms.append)?[..];
-    let record = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
+    let record = state.namespace.inodes().get(&inode).ok_or(Refusal::Stale)?;
     if terms.version.is_some_and(|version| !record.has_contents_of(version)) {
         probe!("a file changed after a lost session wrote to it");
         return Err(Refusal::Conflict);
@@ -44,7 +44,7 @@ pub(crate) fn commit(
     plant!("commit-ignores-quota", state.check_size(inode, end, ctx.time)?, ());
     let (cleared, added) =
         if ctx.data == DataMode::Direct { overlay(state, inode, slices, extents) } else { (0, 0) };
-    state.remove_file_capabilities(inode);
+    state.namespace.remove_file_capabilities(inode);
     update(state, inode, |record| {
         record.set_covered((record.covered() + added).saturating_sub(cleared));
         record.set_size(record.size().max(end));
@@ -73,7 +73,7 @@ pub(crate) fn compact(
     if unchanged != replaced {
         probe!("a range changed during its compaction");
     }
-    let sources = unchanged.iter().filter_map(|extent| state.slice_use(inode, extent.slice));
+    let sources = unchanged.iter().filter_map(|extent| state.data.slice_use(inode, extent.slice));
     let newest = sources.map(|used| used.time).max().unwrap_or_default();
     slices.iter().for_each(|info| state.make_live_since(info, newest));
     let mut new = extents.iter().peekable();
@@ -85,7 +85,7 @@ pub(crate) fn compact(
             extent.clipped(from, to).iter().for_each(|part| state.insert_extent(inode, part));
         }
     }
-    slices.iter().for_each(|info| state.release(info.slice));
+    slices.iter().for_each(|info| state.data.release(&state.backups, info.slice));
     state.storage_attr(inode).map(Answer::Attr).ok_or(Refusal::Stale)
 }
 
@@ -106,6 +106,6 @@ pub(super) fn overlay(
         added += u64::from(extent.length);
     }
     // Drop the temporary references. This frees any slice that the same commit fully overwrote.
-    slices.iter().for_each(|info| state.release(info.slice));
+    slices.iter().for_each(|info| state.data.release(&state.backups, info.slice));
     (cleared, added)
 }

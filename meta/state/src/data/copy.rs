@@ -4,6 +4,7 @@
 use super::source_range::SourceRange;
 use super::{check_file, clear, mark_written};
 use crate::apply::{ApplyContext, DataMode, check_target, update};
+use crate::data::loans::LoanSerial;
 use crate::exports::reach::may_use;
 use crate::{Aspect, CommitRecord, Edit, Fact, IntentId, Item, State, TransactionId};
 use mooseng_core::class::SLICE_BYTES_MAX;
@@ -45,13 +46,16 @@ pub(crate) fn copy_across_groups(
     let mut edits: BTreeMap<IntentId, Vec<Edit>> = BTreeMap::new();
     for (intent, Fact { item, .. }) in held {
         if let Aspect::Loans { borrower, .. } = item.aspect {
-            let edit = Edit::GrantLoans { item: item.clone(), serial: state.loan_serial(borrower) };
+            let edit = Edit::GrantLoans {
+                item: item.clone(),
+                serial: LoanSerial::now(&state.layout, &state.scalars, borrower),
+            };
             edits.entry(*intent).or_default().push(edit);
         }
     }
     for (intent, edits) in edits {
         let record = CommitRecord { transaction, time: ctx.time, edits };
-        plant!("lender-misses-the-commit", _ = state.commit_records.insert(intent, record), ());
+        plant!("lender-misses-the-commit", state.transactions.commit(intent, record), ());
     }
     Ok(answer)
 }
@@ -83,9 +87,9 @@ pub(crate) fn copy_range(
     probe!("a range is copied by reference");
     range.loans(source, inode.slot()).iter().for_each(|item| borrow(state, &range, item, ranges));
     // The target range may have the slot's last extent of a copied slice.
-    slices.iter().for_each(|slice| state.count_extent(inode, *slice));
+    slices.iter().for_each(|slice| state.data.count_extent(inode, *slice));
     if source != inode {
-        state.mark_copied(source, inode, &extents);
+        state.data.mark_copied(source, inode, &extents);
     }
     let (cleared, extents) = if ctx.data == DataMode::Direct {
         (clear(state, inode, offset, end), extents)
@@ -94,14 +98,18 @@ pub(crate) fn copy_range(
     };
     for extent in &extents {
         state.insert_extent(inode, extent);
-        plant!("copied-slice-not-counted", (), state.uncount_extent(inode, extent.slice));
+        plant!(
+            "copied-slice-not-counted",
+            (),
+            state.data.uncount_extent(&state.backups, inode, extent.slice)
+        );
     }
-    slices.iter().for_each(|slice| state.uncount_extent(inode, *slice));
+    slices.iter().for_each(|slice| state.data.uncount_extent(&state.backups, inode, *slice));
     let added: u64 = extents.iter().map(|extent| u64::from(extent.length)).sum();
     if added < length {
         probe!("a hole is copied");
     }
-    state.remove_file_capabilities(inode);
+    state.namespace.remove_file_capabilities(inode);
     update(state, inode, |record| {
         record.set_covered((record.covered() + added).saturating_sub(cleared));
         record.set_size(record.size().max(end));
@@ -112,10 +120,14 @@ pub(crate) fn copy_range(
 /// Borrows the slices of one lender. If that is in this group, it grants the loans in the same step.
 fn borrow(state: &mut State, range: &SourceRange, item: &Item, ranges: Ranges) {
     for (slice, borrower) in item.loans() {
-        state.borrow_slice(borrower, slice, range.stored[&slice]);
+        state.data.borrow_slice(&state.layout, &state.scalars, borrower, slice, range.stored[&slice]);
     }
-    if state.owns(item.inode) {
-        state.grant_loans(item, state.loan_serial(ranges.inode.slot()));
+    if state.layout.owns(item.inode) {
+        state.data.grant_loans(
+            &state.backups,
+            item,
+            LoanSerial::now(&state.layout, &state.scalars, ranges.inode.slot()),
+        );
     } else if item.inode.slot() != ranges.source.slot() {
         probe!("a borrowed slice of another group is copied");
     }
@@ -125,12 +137,12 @@ fn borrow(state: &mut State, range: &SourceRange, item: &Item, ranges: Ranges) {
 /// a slice id from its files' slot, and a single log entry then moves all of its extents.
 fn can_share(state: &State, range: &SourceRange, slice: SliceId, target: &Attr) -> bool {
     if let Some(stored) = range.stored.get(&slice) {
-        let exists = !state.owns_slot(slice.slot()) || state.may_borrow(slice);
+        let exists = !state.layout.owns_slot(slice.slot()) || state.data.may_borrow(slice);
         return exists && target.class.may_share(stored.format.class, stored.plain_length);
     }
     // It will be stored together with others, so its own length does not matter.
     slice.slot() == target.inode.slot()
-        && state.live.get(&slice).is_some_and(|live| {
+        && state.data.live.get(&slice).is_some_and(|live| {
             live.is_inline()
                 && live.extents < INLINE_EXTENTS_MAX
                 && target.class.may_share(live.format().class, SLICE_BYTES_MAX)
@@ -148,7 +160,7 @@ fn read_source(
         return Ok(state.source_range(ranges.source, ranges.source_offset, ranges.length));
     };
     let mut scratch = state.clone();
-    scratch.assume(fact);
+    scratch.namespace.assume(fact);
     check(&scratch, ctx, ranges)?;
     fact.range.clone().ok_or(Refusal::Invalid)
 }
@@ -187,7 +199,7 @@ fn check(state: &State, ctx: &ApplyContext<'_>, ranges: Ranges) -> Result<(), Re
         may_use(state, &rule, source, Access::READ)?;
     }
     let attr = check_file(state, source)?;
-    if state.inodes.get(&source).is_some_and(crate::Inode::is_hidden) {
+    if state.namespace.inodes().get(&source).is_some_and(crate::Inode::is_hidden) {
         return Err(Refusal::Stale);
     }
     // An orphan is deleted on last close, so a client that loses the reply could not find out whether the

@@ -12,10 +12,10 @@
 //! range is visible. Cuts of a file never overlap. Cuts outlive a removed file.
 
 use super::extent_table::{ExtentTable, Extents};
-use crate::fields;
 use crate::store::by_slot::SlotWalk;
 use crate::store::field::keyed_records;
 use crate::store::tree::Walk;
+use crate::{Backups, Data, fields};
 use crate::{ExtentKey, ExtentRecord, State, StateTable};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::FileExtent;
@@ -50,16 +50,16 @@ pub(super) struct VisibleExtents<'a> {
 
 impl<'a> VisibleExtents<'a> {
     pub(super) fn all(state: &'a State) -> Self {
-        Self::walk(state, state.extents.iter(), state.cuts.iter())
+        Self::walk(state, state.data.extents.iter(), state.data.cuts.iter())
     }
 
     pub(super) fn from(state: &'a State, first: &ExtentKey) -> Self {
-        Self::walk(state, state.extents.iter_from(first), state.cuts.iter_from(first))
+        Self::walk(state, state.data.extents.iter_from(first), state.data.cuts.iter_from(first))
     }
 
     fn walk(state: &'a State, walk: Extents<'a>, mut cuts: Cuts<'a>) -> Self {
         let cut = cuts.next();
-        Self { extents: &state.extents, walk, cuts, cut }
+        Self { extents: &state.data.extents, walk, cuts, cut }
     }
 }
 
@@ -83,17 +83,7 @@ impl Iterator for VisibleExtents<'_> {
     }
 }
 
-impl State {
-    /// Are any cuts left to delete?
-    pub fn has_cuts(&self) -> bool {
-        plant!("collection-stops-halfway", !self.cuts.is_empty(), crate::planted::has_cuts_in_files(self))
-    }
-
-    /// Does this file have `count` cuts or more?
-    pub(crate) fn has_cuts_at_least(&self, inode: InodeId, count: u32) -> bool {
-        self.has_cuts() && self.cuts_in(inode, 0, u64::MAX).take(count as usize).count() == count as usize
-    }
-
+impl Data {
     /// The slice and the length of each extent that is hidden and not deleted yet, unless the slice is borrowed.
     pub fn hidden_extents(&self) -> impl Iterator<Item = (SliceId, u32)> + '_ {
         let cuts = self.cuts.iter();
@@ -122,25 +112,6 @@ impl State {
         walk.take_while(move |(border, cut)| border.inode == inode && cut.from < to)
     }
 
-    /// Removes a range from a file, but only hides most of its extents for later deletion. No extent may
-    /// cross the start of the range. Returns how many bytes extents covered in the range.
-    pub(crate) fn cut_later(&mut self, inode: InodeId, from: u64, to: u64) -> u64 {
-        let mut covered = 0;
-        // An extent that reaches to the end or beyond it would not be hidden.
-        let last = self.extents_in(inode, to.saturating_sub(1), to).next();
-        if let Some(last) = last {
-            assert!(last.offset >= from, "{last:?} reaches into {from}..{to}");
-            covered += last.clipped(from, to).map_or(0, |inside| u64::from(inside.length));
-            self.cut(inode, &last, from, to);
-        }
-        let hidden = self.visible_length(inode, from, to);
-        if hidden > 0 {
-            probe!("extents are left for later entries to delete");
-            self.hide(inode, from, to);
-        }
-        covered + hidden
-    }
-
     /// The total length of the visible extents that end after `from`, up to `to`. Does not read each of them.
     fn visible_length(&self, inode: InodeId, from: u64, to: u64) -> u64 {
         let length = |from: u64, to| self.extents.length_between(inode, from.saturating_add(1), to);
@@ -162,7 +133,7 @@ impl State {
     }
 
     /// Lets a new extent end at `end`: deletes a hidden extent with that key, and splits the cut there.
-    pub(super) fn split_cut_at(&mut self, inode: InodeId, end: u64) {
+    pub(super) fn split_cut_at(&mut self, backups: &Backups, inode: InodeId, end: u64) {
         let key = ExtentKey { inode, end };
         let Some((border, cut)) = self.cuts.first_from(&key).map(|(border, cut)| (*border, *cut)) else {
             return;
@@ -172,31 +143,31 @@ impl State {
         }
         probe!("a write lies in a range that is still being cut out");
         if let Some(extent) = self.extents.remove(&key) {
-            self.delete_hidden_extent(key, extent);
+            self.delete_hidden_extent(backups, key, extent);
         }
         self.cuts.insert(key, cut);
         self.cuts.insert(border, Cut { from: end });
     }
 
     /// Deletes hidden extents from the start of each cut, up to the command's deletion limit.
-    pub(crate) fn delete_hidden(&mut self) {
+    pub(crate) fn delete_hidden(&mut self, backups: &Backups) {
         while self.deletable > 0
             && let Some((border, cut)) = self.cuts.iter().next().map(|(border, cut)| (*border, *cut))
         {
-            self.delete_in(border, cut);
+            self.delete_in(backups, border, cut);
         }
     }
 
     /// Like [`Self::delete_hidden`], for one file.
-    pub(crate) fn delete_hidden_of(&mut self, inode: InodeId) {
+    pub(crate) fn delete_hidden_of(&mut self, backups: &Backups, inode: InodeId) {
         while self.deletable > 0 {
             let next = self.cuts_in(inode, 0, u64::MAX).next();
             let Some((border, cut)) = next else { return };
-            self.delete_in(border, cut);
+            self.delete_in(backups, border, cut);
         }
     }
 
-    fn delete_in(&mut self, border: ExtentKey, cut: Cut) {
+    fn delete_in(&mut self, backups: &Backups, border: ExtentKey, cut: Cut) {
         let mut from = cut.from;
         while self.deletable > 0 {
             self.deletable -= 1;
@@ -207,17 +178,17 @@ impl State {
             };
             let removed = self.extents.remove(&key);
             assert!(removed.is_some(), "it was just found");
-            self.delete_hidden_extent(key, extent);
+            self.delete_hidden_extent(backups, key, extent);
             from = key.end;
         }
         probe!("the rest of a cut is left for the next entry");
         self.cuts.change(&border, |cut| cut.from = from);
     }
 
-    fn delete_hidden_extent(&mut self, key: ExtentKey, extent: ExtentRecord) {
+    fn delete_hidden_extent(&mut self, backups: &Backups, key: ExtentKey, extent: ExtentRecord) {
         self.unindex_inline(extent.slice, key);
         self.count_bytes(key.inode, extent.slice, 0, extent.length);
-        self.uncount_extent(key.inode, extent.slice);
+        self.uncount_extent(backups, key.inode, extent.slice);
     }
 
     /// How many extents there are, hidden ones included.
@@ -228,6 +199,42 @@ impl State {
     /// All extents, including hidden ones.
     pub(crate) fn all_extents(&self) -> impl Iterator<Item = (InodeId, FileExtent)> + '_ {
         self.extents.iter().map(|(key, extent)| (key.inode, extent.ending_at(key.end)))
+    }
+}
+
+impl State {
+    /// Are any cuts left to delete?
+    pub fn has_cuts(&self) -> bool {
+        plant!(
+            "collection-stops-halfway",
+            !self.data.cuts.is_empty(),
+            crate::planted::has_cuts_in_files(self)
+        )
+    }
+
+    /// Does this file have `count` cuts or more?
+    pub(crate) fn has_cuts_at_least(&self, inode: InodeId, count: u32) -> bool {
+        self.has_cuts()
+            && self.data.cuts_in(inode, 0, u64::MAX).take(count as usize).count() == count as usize
+    }
+
+    /// Removes a range from a file, but only hides most of its extents for later deletion. No extent may
+    /// cross the start of the range. Returns how many bytes extents covered in the range.
+    pub(crate) fn cut_later(&mut self, inode: InodeId, from: u64, to: u64) -> u64 {
+        let mut covered = 0;
+        // An extent that reaches to the end or beyond it would not be hidden.
+        let last = self.extents_in(inode, to.saturating_sub(1), to).next();
+        if let Some(last) = last {
+            assert!(last.offset >= from, "{last:?} reaches into {from}..{to}");
+            covered += last.clipped(from, to).map_or(0, |inside| u64::from(inside.length));
+            self.cut(inode, &last, from, to);
+        }
+        let hidden = self.data.visible_length(inode, from, to);
+        if hidden > 0 {
+            probe!("extents are left for later entries to delete");
+            self.data.hide(inode, from, to);
+        }
+        covered + hidden
     }
 }
 
@@ -242,9 +249,9 @@ mod tests {
         let inode = InodeId::from_raw(0x0452_5000_0000_0002).expect("a file");
         let merged = |(from, to): (u64, u64)| {
             let mut state = State::new(StateConfig::default());
-            state.hide(inode, 20, 50);
-            state.hide(inode, from, to);
-            let cuts = state.cuts_in(inode, 0, u64::MAX);
+            state.data.hide(inode, 20, 50);
+            state.data.hide(inode, from, to);
+            let cuts = state.data.cuts_in(inode, 0, u64::MAX);
             cuts.map(|(border, cut)| (cut.from, border.end)).collect::<Vec<_>>()
         };
         let ranges = [(10, 30), (30, 40), (30, 70), (10, 70)];

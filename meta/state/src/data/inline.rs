@@ -5,9 +5,9 @@
 //! slice, whichever files they are in.
 
 use super::recent::FileChange;
-use crate::fields;
 use crate::store::field::keyed_records;
 use crate::volumes::is_held_file;
+use crate::{Backups, Data, Exports, Scalars, SliceMark, SlotSet, fields};
 use crate::{ExtentKey, ExtentRecord, State};
 use bytes::Bytes;
 use mooseng_core::codec::COUNT_MAX;
@@ -30,7 +30,7 @@ fields!(struct Inline { index, bytes }
     where |inline| inline.index <= COUNT_MAX && (1..=INLINE_BYTES_MAX as usize).contains(&inline.bytes.len()));
 keyed_records! { 21 => Inline: SliceId, }
 
-impl State {
+impl Data {
     /// How much of their budget inline slices use.
     pub fn inline_memory(&self) -> u64 {
         self.usage().inline + INLINE_RECORD_BYTES * self.inline.len() as u64
@@ -41,13 +41,6 @@ impl State {
         self.inline.iter_starting(from.as_ref()).map(|(slice, record)| (*slice, record.index))
     }
 
-    /// A file that refers to an inline slice.
-    pub fn file_of_inline(&self, slice: SliceId) -> Option<InodeId> {
-        let exists = |inode: &InodeId| self.inodes.contains(inode) || self.undo_files.contains(inode);
-        let files = || self.extents_of_inline(slice).map(|key| key.inode).filter(exists);
-        files().find(|inode| !is_held_file(*inode)).or_else(|| files().next())
-    }
-
     pub(super) fn extents_of_inline(&self, slice: SliceId) -> impl Iterator<Item = ExtentKey> + '_ {
         let first = ExtentKey { inode: InodeId::default(), end: 0 };
         let walk = self.inline_extents.iter_from(&(slice, first));
@@ -56,8 +49,8 @@ impl State {
 
     /// Stores the data of a newly committed slice. It is copied, or it would keep the whole log entry in
     /// memory.
-    pub(super) fn insert_inline(&mut self, slice: SliceId, bytes: &[u8]) {
-        let record = Inline { index: self.scalars.applied, bytes: Bytes::copy_from_slice(bytes) };
+    pub(super) fn insert_inline(&mut self, scalars: &Scalars, slice: SliceId, bytes: &[u8]) {
+        let record = Inline { index: scalars.applied, bytes: Bytes::copy_from_slice(bytes) };
         let before = self.inline.insert(slice, record);
         assert!(before.is_none(), "{slice:?} was committed twice");
     }
@@ -76,7 +69,7 @@ impl State {
 
     /// Redirects all extents of an inline slice to the live slice `target`, which has the data at `offset`.
     /// This frees the inline slice.
-    pub(crate) fn store_inline(&mut self, slice: SliceId, target: SliceId, offset: u32) {
+    pub(crate) fn store_inline(&mut self, backups: &Backups, slice: SliceId, target: SliceId, offset: u32) {
         let extents: Vec<ExtentKey> = self.extents_of_inline(slice).collect();
         for key in extents {
             let ExtentRecord { slice_offset, length, .. } =
@@ -88,7 +81,7 @@ impl State {
             self.add_ref(target);
             self.adjust_referred(target, length, 0);
             self.adjust_referred(slice, 0, length);
-            self.release(slice);
+            self.release(backups, slice);
         }
     }
 
@@ -98,6 +91,39 @@ impl State {
             let extents = self.extents.clone();
             extents.iter().for_each(|(key, extent)| self.index_inline(extent.slice, key));
         }
+    }
+
+    /// The number of the slots' extents, and their share of the inline budget.
+    pub fn memory_of(&self, slots: &SlotSet) -> (u64, u64) {
+        let extents = slots.iter().map(|slot| self.extents.summary_of(*slot).records as u64);
+        let inline = slots.iter().map(|slot| {
+            self.usage.of(*slot, &()).inline
+                + INLINE_RECORD_BYTES * self.inline.summary_of(*slot).records as u64
+        });
+        (extents.sum(), inline.sum())
+    }
+
+    pub(crate) fn adopt_inline_slices(&mut self, exports: &Exports, slots: &SlotSet) {
+        for slice in Vec::from_iter(self.inline.iter_in(slots).map(|(slice, _)| *slice)) {
+            // Its age is an index of the old group's log. Here it counts as old, so that a series of moves cannot keep
+            // it from the chunk servers.
+            self.inline.change(&slice, |inline| inline.index = 0);
+            // A job from a group without exports may combine it with the slices of other files.
+            if !exports.records().is_empty() {
+                self.mark(slice, SliceMark::Alone);
+            }
+        }
+    }
+}
+
+impl State {
+    /// A file that refers to an inline slice.
+    pub fn file_of_inline(&self, slice: SliceId) -> Option<InodeId> {
+        let exists = |inode: &InodeId| {
+            self.namespace.inodes().contains(inode) || self.undo.undo_files().contains(inode)
+        };
+        let files = || self.data.extents_of_inline(slice).map(|key| key.inode).filter(exists);
+        files().find(|inode| !is_held_file(*inode)).or_else(|| files().next())
     }
 }
 

@@ -4,13 +4,16 @@
 use super::cut::VisibleExtents;
 use super::recent::{FileChange, SliceChange, is_thinned};
 use crate::store::by_slot::{SlotSums, Summand};
-use crate::{ExtentKey, ExtentRecord, Garbage, Live, PartServers, Pending, SliceCounter, SliceTime, State};
+use crate::{
+    Backups, Data, ExtentKey, ExtentRecord, Garbage, Layout, Live, Namespace, PartServers, Pending,
+    SliceCounter, SliceTime, SlotSet, State,
+};
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::key::SliceSecret;
 use mooseng_core::namespace::{FileExtent, SliceInfo};
-use mooseng_core::plant;
+use mooseng_core::{plant, probe};
 
 /// The plain bytes of live slices, each counted once however many parts it has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -78,20 +81,7 @@ pub enum SliceState {
     Forgotten,
 }
 
-impl State {
-    pub fn slice_state(&self, slice: SliceId) -> SliceState {
-        let next = self.next_slice_counter(slice.slot());
-        let live = self.live.get(&slice);
-        match self.pending.get(&slice) {
-            Some(pending) => SliceState::Pending(pending.session),
-            None if live.is_some_and(Live::is_inline) => SliceState::Inline,
-            None if live.is_some() => SliceState::Live,
-            None if self.garbage.get(&slice).is_some() => SliceState::Garbage,
-            None if slice.counter() < next => SliceState::Forgotten,
-            None => SliceState::Unknown,
-        }
-    }
-
+impl Data {
     /// The live slice that is stored under this ID, with its key and its inline bytes. For the ID in an extent, use
     /// [`Self::resolve_slice`].
     pub fn slice(&self, slice: SliceId) -> Option<SliceInfo> {
@@ -123,14 +113,6 @@ impl State {
         self.pending.iter().map(|(slice, pending)| (*slice, pending.session))
     }
 
-    pub fn chunk_servers(&self) -> impl Iterator<Item = (ServerId, &crate::ChunkServerRecord)> + '_ {
-        self.chunk_servers.iter().map(|(server, record)| (*server, record))
-    }
-
-    pub fn chunk_server(&self, server: ServerId) -> Option<&crate::ChunkServerRecord> {
-        self.chunk_servers.get(&server)
-    }
-
     pub fn usage(&self) -> Usage {
         self.usage.total(&())
     }
@@ -140,44 +122,16 @@ impl State {
         self.live.iter().map(|(slice, live)| (*slice, live.referred))
     }
 
-    /// The parts of these extents that the file still has, unchanged and in the same place.
-    pub fn unchanged_extents(&self, inode: InodeId, extents: &[FileExtent]) -> Vec<FileExtent> {
-        let mut unchanged = Vec::with_capacity(extents.len());
-        for extent in extents {
-            let current = self.extents_in(inode, extent.offset, extent.end());
-            let same = current
-                .filter(|current| plant!("compaction-covers-newer-write", current.agrees_with(extent), true));
-            unchanged.extend(same.filter_map(|current| current.clipped(extent.offset, extent.end())));
-        }
-        unchanged
-    }
-
-    /// The extents of all files, in order, starting at this inode and offset.
-    pub fn extents_from(
-        &self,
-        inode: InodeId,
-        offset: u64,
-    ) -> impl Iterator<Item = (InodeId, FileExtent)> + '_ {
-        let from = ExtentKey { inode, end: offset.saturating_add(1) };
-        VisibleExtents::from(self, &from).map(|(key, extent)| (key.inode, extent.ending_at(key.end)))
-    }
-
-    /// All visible extents.
-    pub fn extents(&self) -> impl Iterator<Item = (InodeId, FileExtent)> + '_ {
-        VisibleExtents::all(self).map(|(key, extent)| (key.inode, extent.ending_at(key.end)))
-    }
-
-    /// The extents that overlap a range, in order.
-    pub fn extents_in(&self, inode: InodeId, from: u64, to: u64) -> impl Iterator<Item = FileExtent> + '_ {
-        VisibleExtents::from(self, &ExtentKey { inode, end: from.saturating_add(1) })
-            .take_while(move |(key, _)| key.inode == inode)
-            .map(|(key, extent)| extent.ending_at(key.end))
-            .take_while(move |extent| extent.offset < to)
-    }
-
     /// The first of the next `count` unallocated slice ids.
-    pub(crate) fn next_slices(&self, region: u8, slot: Slot, count: u32) -> Option<SliceId> {
-        let next = self.next_slice_counter(slot);
+    pub(crate) fn next_slices(
+        &self,
+        backups: &Backups,
+        layout: &Layout,
+        region: u8,
+        slot: Slot,
+        count: u32,
+    ) -> Option<SliceId> {
+        let next = self.next_slice_counter(backups, layout, slot);
         let first = SliceId::new(region, slot, next)?;
         first.plus(u64::from(count).saturating_sub(1)).map(|_| first)
     }
@@ -217,79 +171,6 @@ impl State {
         }
     }
 
-    /// Makes a slice live. The caller holds one reference until it calls [`Self::release`].
-    pub fn make_live(&mut self, info: &SliceInfo) {
-        self.make_live_since(info, SliceTime::of(self.command_time));
-    }
-
-    /// Like [`Self::make_live`], for bytes that were written earlier.
-    pub(crate) fn make_live_since(&mut self, info: &SliceInfo, time: SliceTime) {
-        let SliceInfo { slice, class, length, ref parts, ref inline, digest, plain_length, .. } = *info;
-        self.take_pending(slice);
-        parts.iter().flatten().for_each(|server| self.note_new_part(*server));
-        let servers = PartServers::new(parts);
-        let raw_format = info.format.to_raw();
-        let live =
-            Live { extents: 1, referred: 0, length, class, plain_length, time, raw_format, digest, servers };
-        if let Some(SliceSecret::Wrapped(key)) = info.key {
-            self.slice_keys.insert(slice, key);
-        }
-        self.index_format(slice, &live);
-        self.usage.add(slice.slot(), (), live.usage());
-        if !live.is_inline() && !live.is_remote() {
-            self.index_slice(slice, &live);
-            self.recent_slices.push(SliceChange::Placed(slice));
-        }
-        let before = self.live.insert(slice, live);
-        assert!(before.is_none(), "{slice:?} is already live");
-        if info.is_inline() {
-            self.insert_inline(slice, inline);
-        }
-    }
-
-    /// Inserts an extent of a live slice into an empty range.
-    pub fn insert_extent(&mut self, inode: InodeId, extent: &FileExtent) {
-        assert!(extent.is_valid(), "{extent:?} is invalid");
-        self.recent_files.push(FileChange::Written(inode));
-        let key = ExtentKey { inode, end: extent.end() };
-        self.split_cut_at(inode, key.end);
-        let before = self.extents.insert(key, ExtentRecord::of(extent));
-        assert!(before.is_none(), "the range must be cleared first");
-        self.index_inline(extent.slice, key);
-        self.count_extent(inode, extent.slice);
-        self.count_bytes(inode, extent.slice, extent.length, 0);
-    }
-
-    /// Removes a range from one extent of a file. The two must overlap.
-    pub fn cut(&mut self, inode: InodeId, extent: &FileExtent, from: u64, to: u64) {
-        let inside = extent.clipped(from, to).map_or(0, |inside| inside.length);
-        assert!(inside > 0, "nothing of {extent:?} lies in {from}..{to}");
-        self.recent_files.push(FileChange::Written(inode));
-        let key = ExtentKey { inode, end: extent.end() };
-        let (left, right) = (extent.clipped(0, from), extent.clipped(to, u64::MAX));
-        let existed = match right {
-            // The right remainder has the same end, so it keeps the key.
-            Some(right) => self.extents.insert(key, ExtentRecord::of(&right)).is_some(),
-            None => {
-                self.unindex_inline(extent.slice, key);
-                self.extents.remove(&key).is_some()
-            }
-        };
-        assert!(existed, "the extent must exist");
-        if let Some(left) = left {
-            self.split_cut_at(inode, left.end());
-            let key = ExtentKey { inode, end: left.end() };
-            self.extents.insert(key, ExtentRecord::of(&left));
-            self.index_inline(extent.slice, key);
-        }
-        plant!("live-bytes-not-reduced", self.count_bytes(inode, extent.slice, 0, inside), ());
-        match (left.is_some(), right.is_some()) {
-            (true, true) => self.count_extent(inode, extent.slice),
-            (false, false) => self.uncount_extent(inode, extent.slice),
-            _ => {}
-        }
-    }
-
     /// Adjusts a slice's referenced bytes and the total of dead bytes.
     pub(crate) fn adjust_referred(&mut self, slice: SliceId, gained: u32, lost: u32) {
         let stored = self.stored_id(slice);
@@ -318,27 +199,6 @@ impl State {
         sums
     }
 
-    /// Rebuilds the values derived from extents and slices, after an image is restored.
-    pub(crate) fn rebuild_derived(&mut self) {
-        self.rebuild_owners();
-        self.decode_federation();
-        self.rebuild_intent_indexes();
-        self.rebuild_trash_indexes();
-        self.rebuild_delegation_indexes();
-        self.rebuild_undo_indexes();
-        self.rebuild_catalog_indexes();
-        self.rebuild_owner_thresholds();
-        self.usage = self.count_usage();
-        self.rebuild_inline_index();
-        self.rebuild_part_index();
-        self.rebuild_format_indexes();
-        let extents = self.extents.clone();
-        for (_, extent) in extents.iter().filter(|(key, extent)| key.inode.slot() == extent.slice.slot()) {
-            self.adjust_referred(extent.slice, extent.length, 0);
-        }
-        self.loans.clone().iter().for_each(|((slice, _), _)| self.count_loan(*slice));
-    }
-
     pub(super) fn add_ref(&mut self, slice: SliceId) {
         let stored = self.stored_id(slice);
         let record = self.live.change(&stored, |live| live.extents += 1);
@@ -346,7 +206,7 @@ impl State {
     }
 
     /// Drops one reference to a slice.
-    pub fn release(&mut self, slice: SliceId) {
+    pub fn release(&mut self, backups: &Backups, slice: SliceId) {
         let stored = self.stored_id(slice);
         if self.live.get(&stored).is_some_and(|live| live.extents > 1) {
             self.live.change(&stored, |live| live.extents -= 1);
@@ -354,15 +214,15 @@ impl State {
         }
         self.slice_marks.remove(&slice);
         self.remove_alias(slice);
-        self.end_record(stored);
+        self.end_record(backups, stored);
     }
 
     /// Ends a record that has only the caller's reference. It becomes garbage, or a backup holds it.
-    pub(super) fn end_record(&mut self, slice: SliceId) {
+    pub(super) fn end_record(&mut self, backups: &Backups, slice: SliceId) {
         let live = self.live.get(&slice).cloned().expect("a released slice is live");
         self.class_totals.subtract(slice.slot(), live.class_key(), live.class_total());
         self.unindex_format(slice, &live);
-        if self.hold(slice) {
+        if self.hold(backups, slice) {
             return self.index_format(slice, &live);
         }
         self.live.remove(&slice);
@@ -380,5 +240,199 @@ impl State {
     pub(crate) fn mark_garbage(&mut self, slice: SliceId, class: StorageClass, servers: PartServers) {
         let before = self.garbage.insert(slice, Garbage { class, servers });
         assert!(before.is_none(), "{slice:?} is already garbage");
+    }
+
+    /// The counter of a slot's next slice. A group knows of no slice in the slots of other groups.
+    pub(crate) fn next_slice_counter(&self, backups: &Backups, layout: &Layout, slot: Slot) -> u64 {
+        match self.slice_counters.get(&slot.get()) {
+            Some(counter) => counter.0,
+            None if layout.owns_slot(slot) => backups.first_slice(),
+            None => 1,
+        }
+    }
+
+    pub(crate) fn advance_counters(&mut self, advance: impl Fn(u64) -> u64) {
+        for (slot, next) in self.slice_counters.clone().iter() {
+            self.slice_counters.insert(*slot, SliceCounter(advance(next.0)));
+        }
+    }
+
+    /// Returns whether the slice was garbage.
+    pub fn forget_garbage(&mut self, slice: &SliceId) -> bool {
+        self.garbage.remove(slice).is_some()
+    }
+
+    /// Damages the state, for tests of `fsck`.
+    pub fn lose_record(&mut self, slice: SliceId) {
+        self.live.remove(&slice);
+    }
+
+    pub(crate) fn index_pending(&mut self, slots: &SlotSet) {
+        for (slice, pending) in self.pending.iter_in(slots) {
+            self.pending_of.insert((pending.session, *slice), ());
+        }
+    }
+
+    pub(crate) fn unindex_pending(&mut self, slots: &SlotSet) {
+        for (slice, pending) in self.pending.iter_in(slots) {
+            self.pending_of.remove(&(pending.session, *slice));
+        }
+    }
+
+    pub(crate) fn rebuild_pending_index(&mut self) {
+        self.index_pending(&self.pending.partitions().map(|(slot, _)| slot).collect());
+    }
+
+    pub(crate) fn extents_count_of(&self, file: InodeId) -> u64 {
+        self.extents.count_of(file)
+    }
+
+    /// Reserves an ID, and all lower ones of its slot.
+    pub(crate) fn reserve_id(&mut self, slice: SliceId) {
+        self.slice_counters.insert(slice.slot().get(), SliceCounter(slice.counter() + 1));
+    }
+}
+
+impl State {
+    pub fn slice_state(&self, slice: SliceId) -> SliceState {
+        let next = self.data.next_slice_counter(&self.backups, &self.layout, slice.slot());
+        let live = self.data.live.get(&slice);
+        match self.data.pending.get(&slice) {
+            Some(pending) => SliceState::Pending(pending.session),
+            None if live.is_some_and(Live::is_inline) => SliceState::Inline,
+            None if live.is_some() => SliceState::Live,
+            None if self.data.garbage.get(&slice).is_some() => SliceState::Garbage,
+            None if slice.counter() < next => SliceState::Forgotten,
+            None => SliceState::Unknown,
+        }
+    }
+
+    /// The parts of these extents that the file still has, unchanged and in the same place.
+    pub fn unchanged_extents(&self, inode: InodeId, extents: &[FileExtent]) -> Vec<FileExtent> {
+        let mut unchanged = Vec::with_capacity(extents.len());
+        for extent in extents {
+            let current = self.extents_in(inode, extent.offset, extent.end());
+            let same = current
+                .filter(|current| plant!("compaction-covers-newer-write", current.agrees_with(extent), true));
+            unchanged.extend(same.filter_map(|current| current.clipped(extent.offset, extent.end())));
+        }
+        unchanged
+    }
+
+    /// The extents of all files, in order, starting at this inode and offset.
+    pub fn extents_from(
+        &self,
+        inode: InodeId,
+        offset: u64,
+    ) -> impl Iterator<Item = (InodeId, FileExtent)> + '_ {
+        let from = ExtentKey { inode, end: offset.saturating_add(1) };
+        VisibleExtents::from(self, &from).map(|(key, extent)| (key.inode, extent.ending_at(key.end)))
+    }
+
+    /// All visible extents.
+    pub fn extents(&self) -> impl Iterator<Item = (InodeId, FileExtent)> + '_ {
+        VisibleExtents::all(self).map(|(key, extent)| (key.inode, extent.ending_at(key.end)))
+    }
+
+    /// The extents that overlap a range, in order.
+    pub fn extents_in(&self, inode: InodeId, from: u64, to: u64) -> impl Iterator<Item = FileExtent> + '_ {
+        VisibleExtents::from(self, &ExtentKey { inode, end: from.saturating_add(1) })
+            .take_while(move |(key, _)| key.inode == inode)
+            .map(|(key, extent)| extent.ending_at(key.end))
+            .take_while(move |extent| extent.offset < to)
+    }
+
+    /// Makes a slice live. The caller holds one reference until it calls [`Self::release`].
+    pub fn make_live(&mut self, info: &SliceInfo) {
+        self.make_live_since(info, SliceTime::of(self.current.time));
+    }
+
+    /// Like [`Self::make_live`], for bytes that were written earlier.
+    pub(crate) fn make_live_since(&mut self, info: &SliceInfo, time: SliceTime) {
+        let SliceInfo { slice, class, length, ref parts, ref inline, digest, plain_length, .. } = *info;
+        self.data.take_pending(slice);
+        parts.iter().flatten().for_each(|server| self.disks.note_new_part(&self.scalars, *server));
+        let servers = PartServers::new(parts);
+        let raw_format = info.format.to_raw();
+        let live =
+            Live { extents: 1, referred: 0, length, class, plain_length, time, raw_format, digest, servers };
+        if let Some(SliceSecret::Wrapped(key)) = info.key {
+            self.data.slice_keys.insert(slice, key);
+        }
+        self.data.index_format(slice, &live);
+        self.data.usage.add(slice.slot(), (), live.usage());
+        if !live.is_inline() && !live.is_remote() {
+            self.data.index_slice(slice, &live);
+            self.data.recent_slices.push(SliceChange::Placed(slice));
+        }
+        let before = self.data.live.insert(slice, live);
+        assert!(before.is_none(), "{slice:?} is already live");
+        if info.is_inline() {
+            self.data.insert_inline(&self.scalars, slice, inline);
+        }
+    }
+
+    /// Inserts an extent of a live slice into an empty range.
+    pub fn insert_extent(&mut self, inode: InodeId, extent: &FileExtent) {
+        assert!(extent.is_valid(), "{extent:?} is invalid");
+        self.data.recent_files.push(FileChange::Written(inode));
+        let key = ExtentKey { inode, end: extent.end() };
+        self.data.split_cut_at(&self.backups, inode, key.end);
+        let before = self.data.extents.insert(key, ExtentRecord::of(extent));
+        assert!(before.is_none(), "the range must be cleared first");
+        self.data.index_inline(extent.slice, key);
+        self.data.count_extent(inode, extent.slice);
+        self.data.count_bytes(inode, extent.slice, extent.length, 0);
+    }
+
+    /// Removes a range from one extent of a file. The two must overlap.
+    pub fn cut(&mut self, inode: InodeId, extent: &FileExtent, from: u64, to: u64) {
+        let inside = extent.clipped(from, to).map_or(0, |inside| inside.length);
+        assert!(inside > 0, "nothing of {extent:?} lies in {from}..{to}");
+        self.data.recent_files.push(FileChange::Written(inode));
+        let key = ExtentKey { inode, end: extent.end() };
+        let (left, right) = (extent.clipped(0, from), extent.clipped(to, u64::MAX));
+        let existed = match right {
+            // The right remainder has the same end, so it keeps the key.
+            Some(right) => self.data.extents.insert(key, ExtentRecord::of(&right)).is_some(),
+            None => {
+                self.data.unindex_inline(extent.slice, key);
+                self.data.extents.remove(&key).is_some()
+            }
+        };
+        assert!(existed, "the extent must exist");
+        if let Some(left) = left {
+            self.data.split_cut_at(&self.backups, inode, left.end());
+            let key = ExtentKey { inode, end: left.end() };
+            self.data.extents.insert(key, ExtentRecord::of(&left));
+            self.data.index_inline(extent.slice, key);
+        }
+        plant!("live-bytes-not-reduced", self.data.count_bytes(inode, extent.slice, 0, inside), ());
+        match (left.is_some(), right.is_some()) {
+            (true, true) => self.data.count_extent(inode, extent.slice),
+            (false, false) => self.data.uncount_extent(&self.backups, inode, extent.slice),
+            _ => {}
+        }
+    }
+
+    /// Rebuilds the values derived from extents and slices, after an image is restored.
+    pub(crate) fn rebuild_derived(&mut self) {
+        self.layout.rebuild_owners();
+        self.volumes.decode_federation();
+        self.transactions.rebuild_indexes();
+        self.trash.rebuild_indexes();
+        self.delegations.rebuild_indexes();
+        self.undo.rebuild_indexes();
+        self.snapshots.rebuild_indexes();
+        self.rebuild_owner_thresholds();
+        self.data.usage = self.data.count_usage();
+        self.data.rebuild_inline_index();
+        self.data.rebuild_part_index();
+        self.data.rebuild_format_indexes();
+        let extents = self.data.extents.clone();
+        for (_, extent) in extents.iter().filter(|(key, extent)| key.inode.slot() == extent.slice.slot()) {
+            self.data.adjust_referred(extent.slice, extent.length, 0);
+        }
+        self.data.loans.clone().iter().for_each(|((slice, _), _)| self.data.count_loan(*slice));
     }
 }

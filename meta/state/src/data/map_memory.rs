@@ -23,7 +23,7 @@ const COVERED_MAX: usize = 4;
 
 /// How many extents count against the limit. Extents that pack badly count with the memory that they take.
 pub fn used(state: &State) -> u64 {
-    (state.extents.len() as u64).max(state.extents.summary().bytes as u64 / EXTENT_BYTES)
+    (state.data.extents.len() as u64).max(state.data.extents.summary().bytes as u64 / EXTENT_BYTES)
 }
 
 /// The most extents that a change can add: each new one may split another. The range of a copy is cleared as a whole.

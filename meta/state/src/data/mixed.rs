@@ -4,10 +4,10 @@
 //! Only a copy by reference and the storing of inline slices can mix one. Marks are set even
 //! while the cluster has no export. A mark ends with its slice. A slot that borrows the slice has a mark of its own.
 
-use crate::State;
 use crate::fields;
 use crate::store::field::keyed_records;
 use crate::volumes::is_held_file;
+use crate::{Data, State};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{FileExtent, InlinePlace};
 use std::collections::BTreeSet;
@@ -23,15 +23,7 @@ pub enum SliceMark {
 fields!(enum SliceMark { 1 => Alone, 2 => Mixed { owner }, });
 keyed_records! { 107 => SliceMark: SliceId, }
 
-impl State {
-    /// Might the slice have bytes that were never part of this file?
-    pub fn is_mixed_for(&self, inode: InodeId, slice: SliceId) -> bool {
-        if inode.slot() != slice.slot() {
-            return self.borrowed.get(&(inode.slot(), slice)).is_some_and(|borrowed| borrowed.is_mixed);
-        }
-        matches!(self.slice_marks.get(&slice), Some(SliceMark::Mixed { owner }) if *owner != Some(self.original_of(inode)))
-    }
-
+impl Data {
     /// Marks the slices of extents that `target` gets from another file.
     pub fn mark_copied(&mut self, source: InodeId, target: InodeId, extents: &[FileExtent]) {
         let mut extents = extents.to_vec();
@@ -57,23 +49,42 @@ impl State {
         }
     }
 
+    /// A mixed slice keeps its mark: the source of a later copy may not have had all of its bytes.
+    pub(crate) fn mark(&mut self, slice: SliceId, mark: SliceMark) {
+        let is_mixed = matches!(self.slice_marks.get(&slice), Some(SliceMark::Mixed { .. }));
+        if !is_mixed {
+            self.slice_marks.insert(slice, mark);
+        }
+    }
+}
+
+impl State {
+    /// Might the slice have bytes that were never part of this file?
+    pub fn is_mixed_for(&self, inode: InodeId, slice: SliceId) -> bool {
+        if inode.slot() != slice.slot() {
+            return self.data.borrowed.get(&(inode.slot(), slice)).is_some_and(|borrowed| borrowed.is_mixed);
+        }
+        matches!(self.data.slice_marks.get(&slice), Some(SliceMark::Mixed { owner }) if *owner != Some(self.undo.original_of(inode)))
+    }
+
     /// Marks `target`, which is about to replace these inline slices.
     pub(crate) fn mark_stored(&mut self, target: SliceId, places: &[InlinePlace]) {
-        let mark_of = |place: &InlinePlace| self.slice_marks.get(&place.inline).copied();
+        let mark_of = |place: &InlinePlace| self.data.slice_marks.get(&place.inline).copied();
         let mark = if let [place] = places {
             mark_of(place).filter(|mark| *mark != SliceMark::Alone)
         } else {
-            let extents = places.iter().flat_map(|place| self.extents_of_inline(place.inline));
+            let extents = places.iter().flat_map(|place| self.data.extents_of_inline(place.inline));
             let files: BTreeSet<InodeId> = extents
-                .map(|key| self.original_of(key.inode))
+                .map(|key| self.undo.original_of(key.inode))
                 .filter(|inode| !is_held_file(*inode))
                 .collect();
             // Bytes that only a volume holds may return to any of its files.
             let is_only_held =
                 |place: &InlinePlace| self.file_of_inline(place.inline).is_some_and(is_held_file);
             // The file of a deleted slice is unknown. With exports, a job has unmarked slices of one file only.
-            let is_unknown =
-                |place: &InlinePlace| self.exports.is_empty() && self.inline.get(&place.inline).is_none();
+            let is_unknown = |place: &InlinePlace| {
+                self.exports.records().is_empty() && self.data.inline.get(&place.inline).is_none()
+            };
             let is_mixed = files.len() > 1
                 || places
                     .iter()
@@ -81,15 +92,7 @@ impl State {
             is_mixed.then_some(SliceMark::Mixed { owner: None })
         };
         if let Some(mark) = mark {
-            self.mark(target, mark);
-        }
-    }
-
-    /// A mixed slice keeps its mark: the source of a later copy may not have had all of its bytes.
-    pub(crate) fn mark(&mut self, slice: SliceId, mark: SliceMark) {
-        let is_mixed = matches!(self.slice_marks.get(&slice), Some(SliceMark::Mixed { .. }));
-        if !is_mixed {
-            self.slice_marks.insert(slice, mark);
+            self.data.mark(target, mark);
         }
     }
 }

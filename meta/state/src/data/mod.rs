@@ -6,12 +6,14 @@ pub(crate) mod cut;
 pub(crate) mod extent;
 pub(crate) mod extent_table;
 pub(crate) mod formats;
+pub(crate) mod held;
 pub(crate) mod inline;
 pub mod inline_budget;
 pub(crate) mod loans;
 pub(crate) mod lookup;
 pub mod map_memory;
 pub(crate) mod mixed;
+pub(crate) mod part_index;
 pub(crate) mod recent;
 pub(crate) mod rewrite;
 pub(crate) mod rules;
@@ -25,29 +27,99 @@ pub(super) use copy::{copy_across_groups, copy_range};
 pub(super) use store_inline::store_inline;
 
 use crate::apply::{ApplyContext, DataMode, update};
+use crate::data::extent_table::ExtentTable;
+use crate::data::held::Held;
+use crate::data::loans::{Borrowed, Loan, LoanSerial};
+use crate::data::part_index::PartTotal;
+use crate::data::recent::Recent;
+use crate::data::rewrite::Alias;
+use crate::store::by_slot::SlotSums;
+use crate::store::subject::subject;
+use crate::store::tree::Tree;
 use crate::undo::is_undo_file;
-use crate::{Inode, SliceState, State};
+use crate::{
+    BySlot, ClassTotal, Cut, ExtentKey, FileChange, FormatTotal, Garbage, Inline, Inode, Live, Pending,
+    SliceChange, SliceCounter, SliceMark, SliceSets, SliceState, State, StateTable, Usage,
+};
 use mooseng_core::class::FileClass;
 use mooseng_core::extent::{GRANT_MAX, SIZE_MAX};
-use mooseng_core::id::{InodeId, SliceId};
+use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
+use mooseng_core::key::WrappedKey;
 use mooseng_core::namespace::rules::{effects, permission};
 use mooseng_core::namespace::{Answer, Attr, ContentChange, FileKind, Op, Outcome, Refusal, Shape, Subject};
 use mooseng_core::{plant, probe};
 
+subject! {
+    /// Which bytes each file has, and where they are.
+    pub struct Data {
+        slot_tables {
+            extents: ExtentTable => pub(crate) extents,
+            /// Ranges of files whose extents are hidden and still to be deleted.
+            cuts: BySlot<StateTable<Cut>> => pub(crate) cuts,
+            live: BySlot<StateTable<Live>> => pub live,
+            /// The stored IDs of rewritten slices, and the keys of encrypted ones.
+            aliases: BySlot<StateTable<Alias>> => pub(crate) aliases,
+            slice_keys: BySlot<StateTable<WrappedKey>>,
+            pending: BySlot<StateTable<Pending>> => pub(crate) pending_table,
+            garbage: BySlot<StateTable<Garbage>> => pub garbage_table,
+            /// The next counter of every slot that has granted slices.
+            slice_counters: BySlot<StateTable<SliceCounter>> => pub(crate) slice_counters,
+            /// The bytes of live slices that are not on chunk servers yet.
+            inline: BySlot<StateTable<Inline>> => pub(crate) inline,
+            /// The live slices that only a backup refers to.
+            held: BySlot<StateTable<Held>> => pub(crate) held,
+            slice_marks: BySlot<StateTable<SliceMark>> => pub slice_marks,
+            /// The loans of a slot's slices, the slices that it has borrowed, and those that it returns.
+            loans: BySlot<StateTable<Loan>>,
+            borrowed: BySlot<StateTable<Borrowed>>,
+            returns: BySlot<StateTable<LoanSerial>>,
+        }
+        slot_indexes {
+            /// The extents that refer to inline slices.
+            242 => inline_extents: BySlot<Tree<(SliceId, ExtentKey), ()>> => pub(crate) inline_extents,
+            /// The live slices with a part on each chunk server, and the totals of those parts.
+            243 => server_slices: BySlot<SliceSets<ServerId>>,
+            244 => part_totals: SlotSums<ServerId, PartTotal> => pub(crate) part_totals,
+            /// The stored slices of files, by their raw storage class.
+            245 => class_totals: SlotSums<u32, ClassTotal>,
+            /// The live slices by their raw format. The sets have those that a rewrite can replace.
+            246 => format_totals: SlotSums<u64, FormatTotal>,
+            247 => format_slices: BySlot<SliceSets<u64>>,
+            /// The reverse of the aliases.
+            248 => first_ids: BySlot<Tree<SliceId, SliceId>>,
+            /// Space used by live slices.
+            249 => usage: SlotSums<(), Usage> => pub(crate) usage_table,
+        }
+        indexes {
+            /// Pending slices by session.
+            pending_of: Tree<(SessionId, SliceId), ()> => pub(crate) pending_of,
+            recent_files: Recent<FileChange> => pub recent_files,
+            recent_slices: Recent<SliceChange> => pub recent_slices,
+        }
+        values {
+            /// How many extents the command that is being applied may still delete.
+            pub(crate) deletable: u32 = u32::MAX,
+        }
+    }
+}
+
 pub(super) fn grant(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, count: u32) -> Outcome {
-    if inode != InodeId::for_rewrites(inode.slot()) || state.live.partition(inode.slot()).is_none() {
+    if inode != InodeId::for_rewrites(inode.slot()) || state.data.live.partition(inode.slot()).is_none() {
         check_stored_file(state, inode)?;
     }
     if !(1..=GRANT_MAX).contains(&count) {
         return Err(Refusal::Invalid);
     }
-    let pending = state.pending_count(ctx.session) as u64 + u64::from(count);
+    let pending = state.data.pending_count(ctx.session) as u64 + u64::from(count);
     if pending > u64::from(state.config.pending_max) {
         probe!("a session has too many pending slices");
         return Err(Refusal::TooManyPending);
     }
-    let first = state.next_slices(ctx.region, inode.slot(), count).ok_or(Refusal::NoSpace)?;
-    state.grant(ctx.session, first, count);
+    let first = state
+        .data
+        .next_slices(&state.backups, &state.layout, ctx.region, inode.slot(), count)
+        .ok_or(Refusal::NoSpace)?;
+    state.data.grant(ctx.session, first, count);
     Ok(Answer::Slices { first, count })
 }
 
@@ -60,7 +132,7 @@ pub(super) fn abandon(state: &mut State, ctx: &ApplyContext<'_>, slices: &[Slice
     if slices.iter().any(|slice| state.slice_state(*slice) != SliceState::Pending(ctx.session)) {
         return Err(Refusal::NotPending);
     }
-    slices.iter().for_each(|slice| state.take_pending(*slice));
+    slices.iter().for_each(|slice| state.data.take_pending(*slice));
     Ok(Answer::Done)
 }
 
@@ -77,7 +149,7 @@ pub(super) fn punch(
         return Err(Refusal::Invalid);
     }
     let cleared = if ctx.data == DataMode::Direct { clear(state, inode, offset, to) } else { 0 };
-    state.remove_file_capabilities(inode);
+    state.namespace.remove_file_capabilities(inode);
     update(state, inode, |record| {
         record.set_covered(record.covered().saturating_sub(cleared));
         mark_written(record, ctx);
@@ -102,7 +174,7 @@ pub(super) fn lengthen(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId
     }
     state.check_owners_of_write(inode, &[], size, ctx.time)?;
     state.check_size(inode, size, ctx.time)?;
-    state.remove_file_capabilities(inode);
+    state.namespace.remove_file_capabilities(inode);
 
     update(state, inode, |record| {
         record.set_size(size);
@@ -129,7 +201,9 @@ pub fn file_to_cut(op: &Op) -> Option<InodeId> {
 pub(super) fn truncate(state: &mut State, inode: InodeId, size: u64) {
     let cleared = clear(state, inode, size, u64::MAX);
     if cleared > 0 {
-        state.inodes.change(&inode, |record| record.set_covered(record.covered().saturating_sub(cleared)));
+        state
+            .namespace
+            .change_inode(&inode, |record| record.set_covered(record.covered().saturating_sub(cleared)));
     }
 }
 
@@ -137,9 +211,9 @@ pub(super) fn truncate(state: &mut State, inode: InodeId, size: u64) {
 pub(super) fn drop_extents(state: &mut State, inode: InodeId) {
     state.save_range(inode, 0..u64::MAX);
     if state.extents_in(inode, 0, u64::MAX).next().is_some() {
-        state.hide(inode, 0, u64::MAX);
+        state.data.hide(inode, 0, u64::MAX);
     }
-    state.delete_hidden_of(inode);
+    state.data.delete_hidden_of(&state.backups, inode);
 }
 
 pub(super) fn set_class(
@@ -148,7 +222,7 @@ pub(super) fn set_class(
     inode: InodeId,
     class: FileClass,
 ) -> Outcome {
-    let record = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
+    let record = state.namespace.inodes().get(&inode).ok_or(Refusal::Stale)?;
     if !matches!(record.kind, FileKind::Regular | FileKind::Directory) {
         return Err(Refusal::Invalid);
     }
@@ -157,7 +231,7 @@ pub(super) fn set_class(
     if !ctx.caller.is_root() && state.export_of(ctx.session).is_none() {
         plant!("any-user-chooses-a-class", return Err(Refusal::NotPermitted), ());
     }
-    state.recent_files.push(recent::FileChange::Written(inode));
+    state.data.recent_files.push(recent::FileChange::Written(inode));
     update(state, inode, |record| {
         record.set_class(class);
         record.changed(ctx.time);
@@ -185,13 +259,13 @@ pub(super) fn clear_unsaved(state: &mut State, inode: InodeId, from: u64, to: u6
     while at < to {
         let next = state.extents_in(inode, at, to).next();
         let Some(extent) = next else { break };
-        if state.deletable == 0 && extent.offset >= from {
+        if state.data.deletable == 0 && extent.offset >= from {
             if (from, to) != (0, u64::MAX) {
                 return cleared + state.cut_later(inode, at, to);
             }
             // The whole file is cleared, so the inode already has the byte count.
-            state.hide(inode, at, to);
-            return state.inodes.get(&inode).map_or(0, Inode::covered);
+            state.data.hide(inode, at, to);
+            return state.namespace.inodes().get(&inode).map_or(0, Inode::covered);
         }
         let inside = extent.clipped(from, to).map_or(0, |inside| u64::from(inside.length));
         assert!(inside > 0, "the extent must overlap the range");
@@ -199,7 +273,7 @@ pub(super) fn clear_unsaved(state: &mut State, inode: InodeId, from: u64, to: u6
             probe!("an extent is split in two");
         }
         state.cut(inode, &extent, from, to);
-        state.deletable = state.deletable.saturating_sub(1);
+        state.data.deletable = state.data.deletable.saturating_sub(1);
         cleared += inside;
         at = extent.end().min(to);
     }
@@ -217,7 +291,7 @@ fn check_stored_file(state: &State, inode: InodeId) -> Result<Attr, Refusal> {
 
 /// Returns the inode's attributes if it is a regular file.
 pub(super) fn check_file(state: &State, inode: InodeId) -> Result<Attr, Refusal> {
-    let record = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
+    let record = state.namespace.inodes().get(&inode).ok_or(Refusal::Stale)?;
     match record.kind {
         FileKind::Regular => Ok(record.attr(inode)),
         FileKind::Directory => Err(Refusal::IsDirectory),

@@ -2,8 +2,8 @@
 //!
 //! They are neither hashed nor in an image. A reader that is new or has fallen behind scans everything once.
 
-use crate::State;
 use crate::store::tree::Tree;
+use crate::{Data, State};
 use mooseng_core::id::{InodeId, SliceId, Slot};
 use mooseng_core::limit;
 
@@ -83,7 +83,7 @@ impl<T: Copy + PartialEq> Recent<T> {
     }
 }
 
-impl State {
+impl Data {
     pub(crate) fn note_arrival(&mut self, slot: Slot) {
         self.recent_files.push(FileChange::Arrived(slot));
         self.recent_slices.push(SliceChange::Arrived(slot));

@@ -11,7 +11,7 @@ use super::recent::FileChange;
 use super::rules;
 use crate::apply::ApplyContext;
 use crate::store::field::keyed_records;
-use crate::{Live, State, fields};
+use crate::{Data, Live, SliceTime, State, fields};
 use mooseng_core::id::SliceId;
 use mooseng_core::namespace::{Answer, NewSlice, Outcome, Refusal, SliceInfo};
 use mooseng_core::probe;
@@ -29,29 +29,29 @@ pub(crate) fn rewrite(state: &mut State, ctx: &ApplyContext<'_>, old: SliceId, n
         return Err(Refusal::Invalid);
     }
     rules::check_rewritten(state, ctx.session, new)?;
-    let Some(record) = state.rewritable(old).cloned() else {
+    let Some(record) = state.data.rewritable(old).cloned() else {
         state.make_live(new);
-        state.release(new.slice);
+        state.data.release(&state.backups, new.slice);
         return Ok(Answer::Done);
     };
     if record.plain_length != new.plain_length || record.format().class != new.format.class {
         return Err(Refusal::Invalid);
     }
     probe!("a slice is rewritten");
-    let first = state.first_id(old);
+    let first = state.data.first_id(old);
     state.make_live_since(new, record.time);
-    state.set_references(new.slice, record.extents, record.referred);
-    state.set_references(old, 1, 0);
-    state.set_alias(first, new.slice);
-    state.end_record(old);
+    state.data.set_references(new.slice, record.extents, record.referred);
+    state.data.set_references(old, 1, 0);
+    state.data.set_alias(first, new.slice);
+    state.data.end_record(&state.backups, old);
     if record.format().in_bucket {
         // Compaction may have left it alone so far.
-        state.recent_files.push(FileChange::Thinned(first.slot(), first));
+        state.data.recent_files.push(FileChange::Thinned(first.slot(), first));
     }
     Ok(Answer::Done)
 }
 
-impl State {
+impl Data {
     /// The ID of the record and the parts of a slice that extents name.
     pub fn stored_id(&self, slice: SliceId) -> SliceId {
         self.aliases.get(&slice).map_or(slice, |alias| alias.0)
@@ -113,6 +113,14 @@ impl State {
         }
         Ok(())
     }
+
+    /// Lets the age of a slice count from `time`, if that is later.
+    pub(crate) fn renew(&mut self, slice: SliceId, time: SliceTime) {
+        let stored = self.stored_id(slice);
+        if self.rewritable(stored).is_some() {
+            self.live.change(&stored, |live| live.time = live.time.max(time));
+        }
+    }
 }
 
 #[cfg(test)]
@@ -130,7 +138,10 @@ mod tests {
 
     fn assert_consistent(state: &State) {
         let restored = restore(image(state)).unwrap();
-        assert_eq!((check(state), check(&restored), restored.usage()), (Ok(()), Ok(()), state.usage()));
+        assert_eq!(
+            (check(state), check(&restored), restored.data.usage()),
+            (Ok(()), Ok(()), state.data.usage())
+        );
     }
 
     #[test]
@@ -143,22 +154,22 @@ mod tests {
         mutate(&mut state, SESSION, copy).unwrap();
         apply_next(&mut state, CommandKind::Groups(GroupCommand::Barrier { backup: Some(1) }));
         let [second, third] = [(); 2].map(|()| {
-            let old = state.resolve_slice(first).unwrap();
+            let old = state.data.resolve_slice(first).unwrap();
             rewrite(&mut state, &old, old.format)
         });
         assert_consistent(&state);
-        assert!(state.is_held(first) && state.slice_state(second) == SliceState::Garbage);
-        assert_eq!(state.resolve_slice(first).unwrap().stored_as, Some(third));
+        assert!(state.data.is_held(first) && state.slice_state(second) == SliceState::Garbage);
+        assert_eq!(state.data.resolve_slice(first).unwrap().stored_as, Some(third));
 
-        state.end_hold(first);
+        state.data.end_hold(first);
         mutate(&mut state, SESSION, Op::Punch { inode: source, offset: 0, length: 100 }).unwrap();
         assert_consistent(&state);
         assert!(state.is_mixed_for(inode, first));
-        assert_eq!((state.usage().stored, state.usage().dead), (100, 70));
+        assert_eq!((state.data.usage().stored, state.data.usage().dead), (100, 70));
 
         mutate(&mut state, SESSION, Op::Punch { inode, offset: 0, length: 30 }).unwrap();
         assert_consistent(&state);
-        assert_eq!((state.slice_state(third), state.format_totals().count()), (SliceState::Garbage, 0));
+        assert_eq!((state.slice_state(third), state.data.format_totals().count()), (SliceState::Garbage, 0));
     }
 
     #[test]
@@ -166,9 +177,9 @@ mod tests {
         let (mut state, file) = with_file();
         let first = overwrite(&mut state, file);
         apply_next(&mut state, CommandKind::Groups(GroupCommand::Barrier { backup: Some(1) }));
-        let old = state.slice(first).unwrap();
+        let old = state.data.slice(first).unwrap();
         let [winner, loser] = [(); 2].map(|()| rewrite(&mut state, &old, old.format));
-        assert_eq!((state.stored_id(first), state.slice_state(loser)), (winner, SliceState::Garbage));
+        assert_eq!((state.data.stored_id(first), state.slice_state(loser)), (winner, SliceState::Garbage));
         assert_consistent(&state);
     }
 

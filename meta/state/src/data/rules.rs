@@ -82,7 +82,7 @@ pub(crate) fn is_usable(state: &State, session: SessionId, info: &NewSlice) -> b
 
 /// A part on a retired server is lost, although its writer saw it become durable.
 fn check_parts(state: &State, info: &NewSlice) -> Result<(), Refusal> {
-    if info.parts.iter().flatten().any(|server| state.server_mode(*server).refuses_parts()) {
+    if info.parts.iter().flatten().any(|server| state.disks.mode(*server).refuses_parts()) {
         probe!("a commit names a retired chunk server");
         return Err(Refusal::ServerRetired);
     }

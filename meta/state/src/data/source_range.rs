@@ -48,7 +48,7 @@ impl State {
     ) -> Option<SourceRange> {
         match view {
             View::Snapshot(number) => self.source_range_at(number, inode, offset, length).ok(),
-            View::Trash if !self.is_trashed(inode) || self.is_changed_since_any_removal(inode) => None,
+            View::Trash if !self.trash.is_trashed(inode) || self.is_changed_since_any_removal(inode) => None,
             View::Live | View::Trash => Some(self.source_range(inode, offset, length)),
         }
     }

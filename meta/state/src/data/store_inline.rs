@@ -24,14 +24,14 @@ pub(crate) fn store_inline(
     state.make_live(slice);
     state.mark_stored(slice.slice, places);
     for InlinePlace { inline, offset } in places {
-        let length = state.live.get(inline).map_or(0, |live| u64::from(live.length));
+        let length = state.data.live.get(inline).map_or(0, |live| u64::from(live.length));
         let fits = u64::from(*offset) + length <= u64::from(slice.plain_length);
         if fits && state.slice_state(*inline) == SliceState::Inline {
-            state.store_inline(*inline, slice.slice, *offset);
+            state.data.store_inline(&state.backups, *inline, slice.slice, *offset);
         } else {
             probe!("an inline slice is gone before it is stored");
         }
     }
-    state.release(slice.slice);
+    state.data.release(&state.backups, slice.slice);
     Ok(Answer::Done)
 }

@@ -10,7 +10,7 @@ use crate::apply::{ApplyContext, execute};
 use crate::command::Reply;
 use crate::exports::reach::may_use;
 use crate::sessions::{self, SessionRequest};
-use crate::{State, data, volumes};
+use crate::{Payer, State, data, hierarchy, volumes};
 use mooseng_core::delegation::{
     BatchAnswer, DELEGATED_ENTRIES_MAX, DirectoryGrant, IdRange, LocalAction, LocalAppend, LocalBatch,
     LocalChange,
@@ -34,9 +34,9 @@ pub(crate) fn apply(
     sessions::execute_or_defer(state, index, request, |state| {
         let is_current = match batch.tenure {
             0 => batch.changes.is_empty(),
-            _ => plant!("batch-ignores-tenure", batch.tenure == state.tenure(ctx.session), true),
+            _ => plant!("batch-ignores-tenure", batch.tenure == state.delegations.tenure(ctx.session), true),
         };
-        if batch.group != state.group() || !is_current {
+        if batch.group != state.layout.group() || !is_current {
             return Ok(Err(Refusal::Stale));
         }
         let changed_volume = if batch.changes.is_empty() { None } else { batch.slot.volume() };
@@ -89,7 +89,7 @@ impl Run<'_> {
             }
             let truncates =
                 matches!(&change.action, LocalAction::Op { op, .. } if op.written_file().is_some());
-            if truncates && self.state.deletable == 0 && !self.applied.is_empty() {
+            if truncates && self.state.data.deletable == 0 && !self.applied.is_empty() {
                 break;
             }
             self.apply_local(change)?;
@@ -98,7 +98,7 @@ impl Run<'_> {
     }
 
     fn apply_local(&mut self, change: &LocalChange) -> Result<(), Refusal> {
-        let tenure = self.state.tenure_record(self.ctx.session);
+        let tenure = self.state.delegations.tenure_record(self.ctx.session);
         let mut change = change.confined(self.rule.as_ref())?;
         change.time = change.time.max(tenure.time).min(self.ctx.time);
         let prediction = predict(&*self.state, self.rule.as_ref(), &tenure.limits, &change)
@@ -108,14 +108,14 @@ impl Run<'_> {
             return Err(Refusal::Stale);
         }
         let payer = *prediction.directories.first().ok_or(Refusal::Invalid)?;
-        let mut delegation = self.state.delegations.get(&payer).cloned().ok_or(Refusal::Invalid)?;
+        let mut delegation = self.state.delegations.records.get(&payer).cloned().ok_or(Refusal::Invalid)?;
         if let Some(id) = change.action.created_file()
-            && (delegation.take_id() != Some(id) || self.state.inodes.contains(&id))
+            && (delegation.take_id() != Some(id) || self.state.namespace.inodes().contains(&id))
         {
             return Err(Refusal::Invalid);
         }
         let made = made_by(&change);
-        if made.is_some_and(|directory| !self.state.is_spare(directory)) {
+        if made.is_some_and(|directory| !self.state.delegations.is_spare(directory)) {
             return Err(Refusal::Invalid);
         }
         let budget = tenure.budget.checked_sub(prediction.cost.budget).ok_or(Refusal::NoSpace)?;
@@ -124,23 +124,23 @@ impl Run<'_> {
             self.state.end_delegation(directory);
         }
 
-        self.state.is_prepaid = true;
+        self.state.current.payer = Payer::Credit;
         let result = match &change.action {
             LocalAction::Op { op, created } => {
                 self.execute(&change, op, *created).map(|answer| (answer, None))
             }
             LocalAction::Append(append) => self.append(&change, append),
         };
-        self.state.is_prepaid = false;
+        self.state.current.payer = Payer::AllQuotas;
         let (answer, slice) = result?;
 
         if let Some(directory) = made {
             probe!("a local mkdir is committed");
-            self.state.use_spare(directory);
+            self.state.delegations.use_spare(directory);
         }
-        self.state.set_budget(self.ctx.session, budget);
-        self.state.lower_credit(payer, &mut delegation.credit, credit);
-        self.state.set_delegation(payer, delegation);
+        self.state.delegations.set_budget(self.ctx.session, budget);
+        self.state.quotas.lower_credit(hierarchy!(self.state), payer, &mut delegation.credit, credit);
+        self.state.delegations.set(payer, delegation);
         let inodes = prediction.attrs.iter().map(|attr| attr.inode).chain(prediction.removed).collect();
         self.applied.push(AppliedChange { change, answer, inodes, slice });
         Ok(())
@@ -167,15 +167,19 @@ impl Run<'_> {
         }
         let class = data::check_file(self.state, inode)?.class;
         let length = append.bytes.len() as u32;
-        let slice = self.state.next_slices(self.ctx.region, inode.slot(), 1).ok_or(Refusal::NoSpace)?;
+        let slice = self
+            .state
+            .data
+            .next_slices(&self.state.backups, &self.state.layout, self.ctx.region, inode.slot(), 1)
+            .ok_or(Refusal::NoSpace)?;
         let mut info = SliceInfo::inline(slice, class, append.bytes.clone());
         info.format.key = append.key.map(|(version, _)| version);
         info.key = append.key.map(|(_, wrapped)| SliceSecret::Wrapped(wrapped));
         let extents = vec![FileExtent { offset, length, slice, slice_offset: 0 }];
-        self.state.grant(self.ctx.session, slice, 1);
+        self.state.data.grant(self.ctx.session, slice, 1);
         let outcome =
             self.execute(change, &Op::Commit { inode, slices: vec![info], extents, mtime, terms }, None);
-        self.state.take_pending(slice);
+        self.state.data.take_pending(slice);
         Ok((outcome?, Some(slice)))
     }
 
@@ -186,9 +190,9 @@ impl Run<'_> {
             None => execute(self.state, &ctx, op),
         };
         // The leader must not propose the batch again: its earlier changes have taken effect.
-        self.state.shortage = None;
+        self.state.current.shortage = None;
         if outcome.is_ok() {
-            self.state.record_removed_name(op, None);
+            self.state.delegations.record_removed_name(op, None);
         }
         outcome
     }
@@ -201,7 +205,7 @@ impl Run<'_> {
     }
 
     fn holds(&self, directory: InodeId) -> bool {
-        self.state.holder(directory) == Some(self.ctx.session)
+        self.state.delegations.holder(directory) == Some(self.ctx.session)
     }
 
     fn return_and_grant(&mut self) {
@@ -220,7 +224,13 @@ impl Run<'_> {
             if directory.volume() == batch.slot.volume()
                 && self.state.delegable(ctx.session, directory, batch.is_forced, &mut entries_left).is_some()
             {
-                self.state.delegate(&ctx, directory, terms);
+                self.state.delegations.delegate(
+                    &self.state.config,
+                    &self.state.scalars,
+                    &ctx,
+                    directory,
+                    terms,
+                );
             }
         }
         for directory in self.answered_directories() {
@@ -231,7 +241,7 @@ impl Run<'_> {
         if let Some(parent) = terms.may_mkdir.iter().find(takes_spares) {
             self.spares = self.state.grant_spares(&ctx, *parent, terms);
         }
-        self.state.refill_budget(ctx.session, terms.budget);
+        self.state.delegations.refill_budget(ctx.session, terms.budget);
     }
 
     fn answered_directories(&self) -> BTreeSet<InodeId> {
@@ -241,12 +251,12 @@ impl Run<'_> {
 
     fn finish(self, refusal: Option<Refusal>) -> BatchAnswer {
         let session = self.ctx.session;
-        if self.state.tenure_record(session).count == 0 {
+        if self.state.delegations.tenure_record(session).count == 0 {
             self.state.end_tenure(session);
         }
-        let tenure = self.state.tenure_record(session);
+        let tenure = self.state.delegations.tenure_record(session);
         let grant = |directory: InodeId| {
-            let delegation = self.state.delegations.get(&directory)?;
+            let delegation = self.state.delegations.records.get(&directory)?;
             let may_mkdir = delegation.is_spare || self.terms.may_mkdir.contains(&directory);
             let credit = delegation.credit.left();
             Some(DirectoryGrant { directory, ids: delegation.ids.clone(), credit, may_mkdir })
@@ -260,10 +270,10 @@ impl Run<'_> {
             spares: self.spares.iter().copied().filter_map(grant).collect(),
             budget: tenure.budget,
             limits: tenure.limits,
-            near_limit: self.state.owners_near_limit(),
+            near_limit: self.state.owner_quotas.owners_near_limit(&self.state.namespace),
             time: self.ctx.time,
         };
-        self.state.last_batch = Some(self.applied.into());
+        self.state.current.batch = Some(self.applied.into());
         answer
     }
 }

@@ -17,14 +17,14 @@ impl State {
     pub fn delegations_against(&self, session: Option<SessionId>, op: &Op) -> Vec<InodeId> {
         // These alter nothing that a local change reads.
         let is_exempt = || matches!(op.shape().subject, Subject::Slices | Subject::Grant | Subject::Unlock);
-        if !self.has_delegations() || is_exempt() {
+        if !self.delegations.has_any() || is_exempt() {
             return Vec::new();
         }
         let named = self.inodes_named(op);
-        let reserving = op.inodes().map(|inode| self.reserving_directory(inode?));
+        let reserving = op.inodes().map(|inode| self.delegations.reserving_directory(inode?));
         let mut directories =
             self.delegations_over(op.inodes().into_iter().chain(named).chain(reserving).flatten());
-        directories.retain(|directory| self.holder(*directory) != session);
+        directories.retain(|directory| self.delegations.holder(*directory) != session);
         directories.extend(self.undelegated_by(op, named));
         self.delegations_over(directories)
     }
@@ -42,7 +42,8 @@ impl State {
             Subject::Removal if matches!(op, Op::Unlink { .. }) => Vec::new(),
             Subject::Removal => directories,
             Subject::Rename => {
-                if crosses && (!files.is_empty() || inodes[0].is_some_and(|source| !self.owns(source))) {
+                if crosses && (!files.is_empty() || inodes[0].is_some_and(|source| !self.layout.owns(source)))
+                {
                     directories.extend(ends.into_iter().flatten());
                 }
                 directories
@@ -50,7 +51,8 @@ impl State {
             Subject::Quota => {
                 let top = BTreeSet::from_iter(ends[0]);
                 // No share would keep such credit from moving below the quota.
-                let unreserved = self.delegations.iter().filter(|(_, held)| held.credit.is_unreserved());
+                let unreserved =
+                    self.delegations.records.iter().filter(|(_, held)| held.credit.is_unreserved());
                 unreserved.map(|(directory, _)| *directory).chain(self.reservations_below(&top)).collect()
             }
             Subject::NewDirectory
@@ -71,7 +73,7 @@ impl State {
 
     /// The delegated directories that a transaction moves. If another group has the name, only the evidence shows them.
     pub fn delegations_against_plan(&self, op: &Op, plan: &Plan) -> Vec<InodeId> {
-        if !self.has_delegations() || plan.evidence.is_empty() || op.shape().subject != Subject::Rename {
+        if !self.delegations.has_any() || plan.evidence.is_empty() || op.shape().subject != Subject::Rename {
             return Vec::new();
         }
         let items = Footprint::new(self, op, plan).local.into_iter();
@@ -80,7 +82,7 @@ impl State {
     }
 
     pub fn delegations_against_prepare(&self, prepare: &Prepare) -> Vec<InodeId> {
-        if !self.has_delegations() {
+        if !self.delegations.has_any() {
             return Vec::new();
         }
         let items = items_wanted(self, prepare).into_iter();
@@ -89,10 +91,10 @@ impl State {
 
     /// All delegations in the volume, or none. So no merge rule meets one.
     pub fn delegations_against_step(&self, step: &VolumeStep) -> Vec<InodeId> {
-        if !self.has_delegations() || !volumes::ends_delegations(self, step) {
+        if !self.delegations.has_any() || !volumes::ends_delegations(self, step) {
             return Vec::new();
         }
-        let directories = self.delegations().map(|(directory, _)| directory);
+        let directories = self.delegations.all().map(|(directory, _)| directory);
         directories.filter(|directory| directory.volume() == Some(step.volume)).collect()
     }
 
@@ -101,7 +103,8 @@ impl State {
         if *restrictions == Restrictions::default() {
             return Vec::new();
         }
-        let scarce = self.delegations.iter().filter(|(_, held)| held.credit.is_below(&restrictions.scarce));
+        let scarce =
+            self.delegations.records.iter().filter(|(_, held)| held.credit.is_below(&restrictions.scarce));
         let moving = self.reservations_below(&restrictions.moving);
         self.delegations_over(scarce.map(|(directory, _)| *directory).chain(moving))
     }
@@ -109,8 +112,8 @@ impl State {
     /// The delegations that would not be granted like this now. No request waits for them.
     pub fn outdated_delegations(&self) -> Vec<InodeId> {
         let mut is_allowed = BTreeMap::new();
-        let outdated = self.delegations.iter().filter(|(directory, held)| {
-            self.is_credit_outdated(&held.credit)
+        let outdated = self.delegations.records.iter().filter(|(directory, held)| {
+            self.quotas.is_credit_outdated(&held.credit)
                 || directory.volume().is_some_and(|volume| {
                     !*is_allowed.entry(volume).or_insert_with(|| self.delegating_member(volume).is_some())
                 })
@@ -121,7 +124,9 @@ impl State {
     /// The delegations that cover these inodes, in order and without duplicates.
     fn delegations_over(&self, inodes: impl IntoIterator<Item = InodeId>) -> Vec<InodeId> {
         let directories = inodes.into_iter().filter_map(|inode| self.covering_directory(inode));
-        Vec::from_iter(BTreeSet::from_iter(directories.filter(|directory| self.holder(*directory).is_some())))
+        Vec::from_iter(BTreeSet::from_iter(
+            directories.filter(|directory| self.delegations.holder(*directory).is_some()),
+        ))
     }
 
     /// The inodes that the names of an operation have in this group.

@@ -11,23 +11,23 @@ impl Facts for State {
     }
 
     fn entry(&self, parent: InodeId, name: &Name) -> Option<Option<InodeId>> {
-        self.owns(parent).then(|| self.find(parent, name).ok().map(|(_, inode)| inode))
+        self.layout.owns(parent).then(|| self.find(parent, name).ok().map(|(_, inode)| inode))
     }
 
     fn acl(&self, inode: InodeId, kind: AclKind) -> Option<Acl> {
-        State::acl(self, inode, self.inodes.get(&inode)?, kind)
+        self.namespace.acl(inode, self.namespace.inodes().get(&inode)?, kind)
     }
 
     fn xattr_sizes(&self, inode: InodeId) -> Option<Vec<(XattrName, usize)>> {
-        let xattrs = self.xattrs_of(inode);
+        let xattrs = self.namespace.xattrs_of(inode);
         xattrs.map(|(key, xattr)| Some((XattrName::new(key.name().to_vec()).ok()?, xattr.0.len()))).collect()
     }
 
     fn directory_of(&self, file: InodeId) -> Option<InodeId> {
-        self.inodes.get(&file)?.named_in()
+        self.namespace.inodes().get(&file)?.named_in()
     }
 
     fn is_empty(&self, directory: InodeId) -> Option<bool> {
-        self.owns(directory).then(|| State::is_empty(self, directory))
+        self.layout.owns(directory).then(|| self.namespace.is_empty_directory(directory))
     }
 }

@@ -4,7 +4,7 @@
 use super::{BatchTerms, Delegation, Tenure};
 use crate::apply::ApplyContext;
 use crate::exports::reach::may_use;
-use crate::{MoveOutcome, State, volumes};
+use crate::{Delegations, MoveOutcome, Scalars, State, StateConfig, volumes};
 use mooseng_core::delegation::{BUDGET_MAX, BatchLimits, Budget, DELEGATIONS_MAX, IdRange, RANGE_IDS_MAX};
 use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_core::namespace::{Access, InodeFlags};
@@ -12,6 +12,33 @@ use mooseng_volume::Mode;
 
 /// The length of a delegation's first range. Only used ids earn more, because a restore assumes a bounded rate.
 const FIRST_RANGE_IDS: u32 = 64;
+
+impl Delegations {
+    /// Delegates a directory, without ids or credit yet.
+    pub(super) fn delegate(
+        &mut self,
+        config: &StateConfig,
+        scalars: &Scalars,
+        ctx: &ApplyContext<'_>,
+        directory: InodeId,
+        terms: &BatchTerms,
+    ) {
+        if self.tenure(ctx.session) == 0 {
+            let BatchTerms { bytes_max, inline_copies, .. } = *terms;
+            let limits = BatchLimits { bytes_max, links_max: config.links_max, inline_copies };
+            let tenure = Tenure { index: scalars.applied, time: ctx.time, limits, ..Tenure::default() };
+            self.tenures.insert(ctx.session, tenure);
+        }
+        self.add(directory, ctx.session);
+    }
+
+    pub(super) fn refill_budget(&mut self, session: SessionId, offered: Budget) {
+        let left = self.budget_of(session);
+        let metadata_bytes = left.metadata_bytes.max(offered.metadata_bytes.min(BUDGET_MAX.metadata_bytes));
+        let inline_bytes = left.inline_bytes.max(offered.inline_bytes.min(BUDGET_MAX.inline_bytes));
+        self.set_budget(session, Budget { metadata_bytes, inline_bytes });
+    }
+}
 
 impl State {
     /// The directory and its files, if it has no holder and the state allows this one. Each entry that it visits counts
@@ -23,7 +50,7 @@ impl State {
         is_forced: bool,
         entries_left: &mut usize,
     ) -> Option<Vec<InodeId>> {
-        let record = self.inodes.get(&directory)?;
+        let record = self.namespace.inodes().get(&directory)?;
         let may_write = !record.flags().contains(InodeFlags::IMMUTABLE)
             && self.session_rule(session).is_none_or(|rule| {
                 rule.writable && may_use(self, &rule, directory, Access::WRITE.and(Access::EXECUTE)).is_ok()
@@ -35,7 +62,11 @@ impl State {
                     .delegating_member(volume)
                     .is_some_and(|member| is_forced || member.mode != Mode::Strong)
         });
-        if self.may_hold_more(session) && self.holder(directory).is_none() && may_write && volume_allows {
+        if self.may_hold_more(session)
+            && self.delegations.holder(directory).is_none()
+            && may_write
+            && volume_allows
+        {
             self.coverable(session, directory, entries_left)
         } else {
             None
@@ -43,9 +74,12 @@ impl State {
     }
 
     pub(super) fn may_hold_more(&self, session: SessionId) -> bool {
-        self.caches(session)
-            && (self.tenure_record(session).count as usize) < DELEGATIONS_MAX
-            && self.departure().is_none_or(|departure| departure.outcome != MoveOutcome::Pending)
+        self.sessions.caches(session)
+            && (self.delegations.tenure_record(session).count as usize) < DELEGATIONS_MAX
+            && self
+                .moves
+                .departure(&self.layout)
+                .is_none_or(|departure| departure.outcome != MoveOutcome::Pending)
     }
 
     /// The region in the ids of a directory's new inodes. `None` if its volume grants no more.
@@ -63,40 +97,25 @@ impl State {
         directory: InodeId,
         entries_left: &mut usize,
     ) -> Option<Vec<InodeId>> {
-        self.directory(directory).ok()?;
+        self.namespace.directory(directory).ok()?;
         let mut inodes = vec![directory];
-        for (_, entry) in self.entries_after(directory, 0) {
+        for (_, entry) in self.namespace.entries_after(directory, 0) {
             *entries_left = entries_left.checked_sub(1)?;
             let file = entry.inode();
             if file.kind() == IdKind::File {
-                if !self.inodes.contains(&file) || self.names_of(file).any(|(at, _)| at != directory) {
+                if !self.namespace.inodes().contains(&file)
+                    || self.quotas.names_of(&self.namespace, file).any(|(at, _)| at != directory)
+                {
                     return None;
                 }
                 inodes.push(file);
             }
         }
         let is_shared = |inode: &InodeId| {
-            self.has_intent_on(*inode) || self.locks.of_file(*inode).any(|(owner, _)| owner != session)
+            self.transactions.has_intent_on(*inode)
+                || self.locks.table().of_file(*inode).any(|(owner, _)| owner != session)
         };
         (!inodes.iter().any(is_shared)).then_some(inodes)
-    }
-
-    /// Delegates a directory, without ids or credit yet.
-    pub(super) fn delegate(&mut self, ctx: &ApplyContext<'_>, directory: InodeId, terms: &BatchTerms) {
-        if self.tenure(ctx.session) == 0 {
-            let BatchTerms { bytes_max, inline_copies, .. } = *terms;
-            let limits = BatchLimits { bytes_max, links_max: self.config.links_max, inline_copies };
-            let tenure = Tenure { index: self.applied(), time: ctx.time, limits, ..Tenure::default() };
-            self.tenures.insert(ctx.session, tenure);
-        }
-        self.add_delegation(directory, ctx.session);
-    }
-
-    pub(super) fn refill_budget(&mut self, session: SessionId, offered: Budget) {
-        let left = self.budget_of(session);
-        let metadata_bytes = left.metadata_bytes.max(offered.metadata_bytes.min(BUDGET_MAX.metadata_bytes));
-        let inline_bytes = left.inline_bytes.max(offered.inline_bytes.min(BUDGET_MAX.inline_bytes));
-        self.set_budget(session, Budget { metadata_bytes, inline_bytes });
     }
 
     /// Refills a directory if the session holds it.
@@ -106,7 +125,8 @@ impl State {
         directory: InodeId,
         terms: &BatchTerms,
     ) {
-        let own = self.delegations.get(&directory).filter(|delegation| delegation.session == ctx.session);
+        let own =
+            self.delegations.records.get(&directory).filter(|delegation| delegation.session == ctx.session);
         let Some(mut delegation) = own.cloned() else { return };
         let Some(region) = self.region_of_ids(ctx, directory) else { return };
         if let Some(count) = delegation.earned_ids()
@@ -116,7 +136,7 @@ impl State {
             delegation.range_ids = count;
         }
         self.refill_credit(directory, &mut delegation.credit, &terms.restrictions, ctx.time);
-        self.set_delegation(directory, delegation);
+        self.delegations.set(directory, delegation);
     }
 }
 

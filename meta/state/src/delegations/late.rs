@@ -4,7 +4,7 @@
 //! An id leaves its record when a file gets it, so none is used twice. A file whose id is not here gets a new one.
 
 use crate::store::field::keyed_records;
-use crate::{Fact, IntentId, State, fields};
+use crate::{Delegations, Fact, IntentId, State, fields};
 use mooseng_core::checksum::crc32c;
 use mooseng_core::delegation::{Credit, IdRange, LateTerms};
 use mooseng_core::id::{IdKind, InodeId, SessionId};
@@ -49,33 +49,7 @@ pub(crate) struct LatePayment {
 fields!(struct EndedTenure { owner, ids, credits, removed });
 keyed_records! { 212 => EndedTenure: EndedKey, }
 
-impl State {
-    /// Call this while the session and its delegations exist.
-    pub(super) fn remember_tenure(&mut self, session: SessionId) {
-        let held = self.delegations_of(session).filter_map(|directory| self.delegations.get(&directory));
-        let mut ids = Vec::from_iter(held.flat_map(|delegation| delegation.ids.iter().copied()));
-        let spares = self.delegations_of(session).filter(|directory| self.is_spare(*directory));
-        ids.extend(spares.map(|first| IdRange { first, count: 1 }));
-        let Some(owner) = self.session_owner(session).filter(|_| !ids.is_empty()) else { return };
-        if self.session_rule(session).is_some() {
-            self.cancel_late_credit(owner.0);
-        }
-        let credit = |directory| Some((directory, self.delegations.get(&directory)?.credit.left()));
-        let credits = BTreeMap::from_iter(self.delegations_of(session).filter_map(credit));
-        let key = (self.applied(), self.tenure(session));
-        let ended = EndedTenure { owner: owner.0, ids, credits, removed: BTreeSet::new() };
-        self.add_ended_directories(key, &ended);
-        self.ended_tenures.insert(key, ended);
-        if self.ended_tenures.len() > limit!(ENDED_TENURES_MAX, 1)
-            && let Some((&oldest, _)) = self.ended_tenures.first()
-            && let Some(ended) = self.ended_tenures.remove(&oldest)
-        {
-            for directory in ended.credits.into_keys() {
-                self.ended_directories.remove(&(directory, oldest));
-            }
-        }
-    }
-
+impl Delegations {
     pub(super) fn add_ended_directories(&mut self, key: EndedKey, ended: &EndedTenure) {
         for directory in ended.credits.keys() {
             self.ended_directories.insert((*directory, key), ());
@@ -90,32 +64,6 @@ impl State {
         self.ended_tenures.change(&key, |ended| {
             ended.credits.values_mut().for_each(|credit| *credit = Credit::default());
         });
-    }
-
-    /// Refuses a late change that conflicts with those of other mounts. `held` has the facts of other groups.
-    pub(crate) fn check_late(
-        &self,
-        terms: &LateTerms,
-        op: &Op,
-        named: [Option<InodeId>; 2],
-        held: &[(IntentId, &Fact)],
-    ) -> Result<(), Refusal> {
-        terms.check(op, named)?;
-        if let Some(inode) = terms.guarded(op) {
-            let remote =
-                held.iter().filter_map(|(_, fact)| fact.inode.as_ref()).find(|held| held.key == inode);
-            if let Some(attr) = remote.map(|held| held.record.attr(inode)).or_else(|| self.attr(inode)) {
-                terms.check_version(op, named, &attr)?;
-            }
-        }
-        let [first, second] = op.names();
-        if terms.is_exclusive
-            && let Some((parent, name)) = second.or(first)
-            && self.ended_tenure(terms.tenure).is_some_and(|(_, ended)| ended.may_have_lost(parent, name))
-        {
-            return Err(Refusal::Conflict);
-        }
-        Ok(())
     }
 
     /// Records the name that a successful change has removed, in all ended tenures of its directory but its own.
@@ -142,6 +90,91 @@ impl State {
         }
     }
 
+    pub(crate) fn pay_late(&mut self, payment: &LatePayment) {
+        self.ended_tenures.change(&payment.key, |ended| {
+            ended.credits.insert(payment.directory, payment.left);
+        });
+    }
+
+    /// Forgets an id that an inode has got, and the earlier ones of its range.
+    pub(crate) fn take_late_id(&mut self, tenure: u64, id: InodeId) {
+        let Some((&key, _)) = self.ended_tenure(tenure) else { return };
+        self.ended_tenures.change(&key, |ended| {
+            ended.ids.iter_mut().for_each(|range| *range = range.after(id).unwrap_or(*range));
+            ended.ids.retain(|range| range.count > 0);
+        });
+    }
+
+    fn ended_tenure(&self, tenure: u64) -> Option<(&EndedKey, &EndedTenure)> {
+        self.ended_tenures.iter_from(&(tenure, 0)).find(|((_, number), _)| *number == tenure)
+    }
+
+    pub(crate) fn forget_ended(&mut self) {
+        self.ended_tenures = Default::default();
+        self.ended_directories = Default::default();
+    }
+}
+
+impl State {
+    /// Call this while the session and its delegations exist.
+    pub(super) fn remember_tenure(&mut self, session: SessionId) {
+        let held = self
+            .delegations
+            .of_session(session)
+            .filter_map(|directory| self.delegations.records.get(&directory));
+        let mut ids = Vec::from_iter(held.flat_map(|delegation| delegation.ids.iter().copied()));
+        let spares =
+            self.delegations.of_session(session).filter(|directory| self.delegations.is_spare(*directory));
+        ids.extend(spares.map(|first| IdRange { first, count: 1 }));
+        let Some(owner) = self.sessions.owner(session).filter(|_| !ids.is_empty()) else { return };
+        if self.session_rule(session).is_some() {
+            self.delegations.cancel_late_credit(owner.0);
+        }
+        let credit = |directory| Some((directory, self.delegations.records.get(&directory)?.credit.left()));
+        let credits = BTreeMap::from_iter(self.delegations.of_session(session).filter_map(credit));
+        let key = (self.applied(), self.delegations.tenure(session));
+        let ended = EndedTenure { owner: owner.0, ids, credits, removed: BTreeSet::new() };
+        self.delegations.add_ended_directories(key, &ended);
+        self.delegations.ended_tenures.insert(key, ended);
+        if self.delegations.ended_tenures.len() > limit!(ENDED_TENURES_MAX, 1)
+            && let Some((&oldest, _)) = self.delegations.ended_tenures.first()
+            && let Some(ended) = self.delegations.ended_tenures.remove(&oldest)
+        {
+            for directory in ended.credits.into_keys() {
+                self.delegations.ended_directories.remove(&(directory, oldest));
+            }
+        }
+    }
+
+    /// Refuses a late change that conflicts with those of other mounts. `held` has the facts of other groups.
+    pub(crate) fn check_late(
+        &self,
+        terms: &LateTerms,
+        op: &Op,
+        named: [Option<InodeId>; 2],
+        held: &[(IntentId, &Fact)],
+    ) -> Result<(), Refusal> {
+        terms.check(op, named)?;
+        if let Some(inode) = terms.guarded(op) {
+            let remote =
+                held.iter().filter_map(|(_, fact)| fact.inode.as_ref()).find(|held| held.key == inode);
+            if let Some(attr) = remote.map(|held| held.record.attr(inode)).or_else(|| self.attr(inode)) {
+                terms.check_version(op, named, &attr)?;
+            }
+        }
+        let [first, second] = op.names();
+        if terms.is_exclusive
+            && let Some((parent, name)) = second.or(first)
+            && self
+                .delegations
+                .ended_tenure(terms.tenure)
+                .is_some_and(|(_, ended)| ended.may_have_lost(parent, name))
+        {
+            return Err(Refusal::Conflict);
+        }
+        Ok(())
+    }
+
     /// `None` unless the change asks for credit, brings an inode or data, and the credit suffices.
     pub(crate) fn late_payment(&self, session: SessionId, terms: &LateTerms, op: &Op) -> Option<LatePayment> {
         if !terms.uses_credit {
@@ -162,20 +195,14 @@ impl State {
             }
             _ => return None,
         };
-        let (&key, ended) = self.ended_tenure(terms.tenure)?;
+        let (&key, ended) = self.delegations.ended_tenure(terms.tenure)?;
         let left = ended.credits.get(&directory)?.checked_sub(cost)?;
         self.may_inherit(session, ended).then_some(LatePayment { key, directory, left })
     }
 
-    pub(crate) fn pay_late(&mut self, payment: &LatePayment) {
-        self.ended_tenures.change(&payment.key, |ended| {
-            ended.credits.insert(payment.directory, payment.left);
-        });
-    }
-
     fn may_inherit(&self, session: SessionId, ended: &EndedTenure) -> bool {
         self.session_rule(session).is_none()
-            || self.session_owner(session).is_some_and(|owner| owner.0 == ended.owner)
+            || self.sessions.owner(session).is_some_and(|owner| owner.0 == ended.owner)
     }
 
     /// The id that a late change may give to its new inode.
@@ -185,27 +212,14 @@ impl State {
         if matches!(op, Op::Mkdir { .. }) != (id.kind() == IdKind::Directory) {
             return None;
         }
-        let (_, ended) = self.ended_tenure(terms.tenure)?;
+        let (_, ended) = self.delegations.ended_tenure(terms.tenure)?;
         let is_own = self.may_inherit(session, ended);
         // A resync may have set back the counter of a volume.
         let is_reserved = ended.ids.iter().any(|range| range.after(id).is_some())
             && self.next_id(0, id.kind(), id.birth_slot()).is_none_or(|next| id.counter() < next.counter())
-            && self.reserving_directory(id).is_none()
-            && !self.is_spare(id)
-            && !self.inodes.contains(&id);
-        (is_own && is_reserved && self.owns(id) && id.volume() == parent.volume()).then_some(id)
-    }
-
-    /// Forgets an id that an inode has got, and the earlier ones of its range.
-    pub(crate) fn take_late_id(&mut self, tenure: u64, id: InodeId) {
-        let Some((&key, _)) = self.ended_tenure(tenure) else { return };
-        self.ended_tenures.change(&key, |ended| {
-            ended.ids.iter_mut().for_each(|range| *range = range.after(id).unwrap_or(*range));
-            ended.ids.retain(|range| range.count > 0);
-        });
-    }
-
-    fn ended_tenure(&self, tenure: u64) -> Option<(&EndedKey, &EndedTenure)> {
-        self.ended_tenures.iter_from(&(tenure, 0)).find(|((_, number), _)| *number == tenure)
+            && self.delegations.reserving_directory(id).is_none()
+            && !self.delegations.is_spare(id)
+            && !self.namespace.inodes().contains(&id);
+        (is_own && is_reserved && self.layout.owns(id) && id.volume() == parent.volume()).then_some(id)
     }
 }

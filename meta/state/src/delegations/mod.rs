@@ -19,12 +19,35 @@ use crate::command::Reply;
 use crate::quota::Restrictions;
 use crate::quota::credit::DirectoryCredit;
 use crate::store::field::keyed_records;
-use crate::{State, fields};
+use crate::store::subject::subject;
+use crate::store::tree::Tree;
+use crate::{State, StateTable, fields, hierarchy};
 use mooseng_core::delegation::{BatchLimits, Budget, IdRange, LocalChange};
 use mooseng_core::id::{IdKind, InodeId, SessionId, SliceId};
 use mooseng_core::namespace::Answer;
 use mooseng_core::time::WallTime;
 use std::collections::BTreeSet;
+
+subject! {
+    /// The directories that sessions may change without asking.
+    pub struct Delegations {
+        tables {
+            tenures: StateTable<Tenure>,
+            records: StateTable<Delegation> => pub(crate) records,
+            ended_tenures: StateTable<crate::delegations::EndedTenure>,
+        }
+        indexes {
+            /// Delegated directories by session.
+            delegated_to: Tree<(SessionId, InodeId), ()>,
+            /// Delegated directories by the last id of each of their ranges.
+            reserved_ids: Tree<InodeId, InodeId>,
+            /// The directories of the ended tenures, each with its tenure's key.
+            ended_directories: Tree<(InodeId, (u64, u64)), ()>,
+            /// One value: the budgets of all tenures.
+            budget_sum: Tree<(), Budget>,
+        }
+    }
+}
 
 /// What the leader adds to a batch. The default grants no directory and no budget.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -89,16 +112,16 @@ keyed_records! {
 /// Ends the tenures of those sessions whose caching is disabled. Only they are certain to have no lease left.
 pub(crate) fn revoke(state: &mut State, sessions: &[SessionId]) -> Reply {
     for session in sessions {
-        if !state.caches(*session) {
+        if !state.sessions.caches(*session) {
             state.end_tenure(*session);
         }
     }
     Reply::Done
 }
 
-impl State {
-    pub fn has_delegations(&self) -> bool {
-        !self.delegations.is_empty()
+impl Delegations {
+    pub fn has_any(&self) -> bool {
+        !self.records.is_empty()
     }
 
     /// The number of the session's tenure, or 0.
@@ -107,17 +130,17 @@ impl State {
     }
 
     /// All delegated directories and spares, with their holders.
-    pub fn delegations(&self) -> impl Iterator<Item = (InodeId, SessionId)> + '_ {
-        self.delegations.iter().map(|(directory, delegation)| (*directory, delegation.session))
+    pub fn all(&self) -> impl Iterator<Item = (InodeId, SessionId)> + '_ {
+        self.records.iter().map(|(directory, delegation)| (*directory, delegation.session))
     }
 
-    pub fn delegations_of(&self, session: SessionId) -> impl Iterator<Item = InodeId> + '_ {
+    pub fn of_session(&self, session: SessionId) -> impl Iterator<Item = InodeId> + '_ {
         let all = self.delegated_to.iter_from(&(session, InodeId::default()));
         all.map_while(move |((holder, directory), ())| (*holder == session).then_some(*directory))
     }
 
     pub fn holder(&self, directory: InodeId) -> Option<SessionId> {
-        self.delegations.get(&directory).map(|delegation| delegation.session)
+        self.records.get(&directory).map(|delegation| delegation.session)
     }
 
     pub fn budget_of(&self, session: SessionId) -> Budget {
@@ -133,24 +156,16 @@ impl State {
         self.budget_sum.get(&()).copied().unwrap_or_default()
     }
 
-    /// The directory whose delegation would cover the inode. `None` for a file that has no name, or is not in this group.
-    pub fn covering_directory(&self, inode: InodeId) -> Option<InodeId> {
-        match inode.kind() {
-            IdKind::Directory => Some(self.alias_of(inode).unwrap_or(inode)),
-            IdKind::File => self.inodes.get(&inode)?.named_in(),
-        }
-    }
-
     /// The delegated directory in which the holder may have created this file, although no batch has reported that.
     pub fn reserving_directory(&self, file: InodeId) -> Option<InodeId> {
         let (_, directory) = self.reserved_ids.first_from(&file)?;
-        let ranges = &self.delegations.get(directory)?.ids;
+        let ranges = &self.records.get(directory)?.ids;
         ranges.iter().any(|range| range.after(file).is_some()).then_some(*directory)
     }
 
     /// Replaces the record of a delegation that exists.
-    fn set_delegation(&mut self, directory: InodeId, delegation: Delegation) {
-        let before = self.delegations.insert(directory, delegation.clone()).unwrap_or_default();
+    fn set(&mut self, directory: InodeId, delegation: Delegation) {
+        let before = self.records.insert(directory, delegation.clone()).unwrap_or_default();
         if !before.last_ids().eq(delegation.last_ids()) {
             self.remove_reserved_ids(&before);
             self.add_reserved_ids(directory, &delegation);
@@ -167,11 +182,6 @@ impl State {
         for last in delegation.last_ids() {
             self.reserved_ids.remove(&last);
         }
-    }
-
-    /// The changes of the last log entry, if that was a batch and no retry.
-    pub fn last_batch(&self) -> &[AppliedChange] {
-        self.last_batch.as_deref().unwrap_or_default()
     }
 
     /// The default stands for no tenure.
@@ -193,33 +203,15 @@ impl State {
         self.budget_sum.insert((), Budget { metadata_bytes, inline_bytes });
     }
 
-    fn add_delegation(&mut self, directory: InodeId, session: SessionId) {
-        let before = self.delegations.insert(directory, Delegation { session, ..Delegation::default() });
+    fn add(&mut self, directory: InodeId, session: SessionId) {
+        let before = self.records.insert(directory, Delegation { session, ..Delegation::default() });
         assert!(before.is_none(), "{directory:?} was delegated twice");
         self.delegated_to.insert((session, directory), ());
         let tenure = self.tenures.change(&session, |tenure| tenure.count += 1);
         assert!(tenure.is_some(), "a delegation belongs to a tenure");
     }
 
-    fn end_delegation(&mut self, directory: InodeId) {
-        let Some(delegation) = self.delegations.remove(&directory) else { return };
-        self.remove_reserved_ids(&delegation);
-        let Delegation { session, credit, .. } = delegation;
-        self.delegated_to.remove(&(session, directory));
-        self.tenures.change(&session, |tenure| tenure.count = tenure.count.saturating_sub(1));
-        self.return_credit(directory, &credit);
-    }
-
-    pub(crate) fn end_tenure(&mut self, session: SessionId) {
-        self.remember_tenure(session);
-        let Some(tenure) = self.tenures.remove(&session) else { return };
-        self.count_budget(tenure.budget, Budget::default());
-        for directory in Vec::from_iter(self.delegations_of(session)) {
-            self.end_delegation(directory);
-        }
-    }
-
-    pub(crate) fn rebuild_delegation_indexes(&mut self) {
+    pub(crate) fn rebuild_indexes(&mut self) {
         self.delegated_to = Default::default();
         self.reserved_ids = Default::default();
         self.budget_sum = Default::default();
@@ -227,12 +219,45 @@ impl State {
         for (key, ended) in self.ended_tenures.clone().iter() {
             self.add_ended_directories(*key, ended);
         }
-        for (directory, delegation) in self.delegations.clone().iter() {
+        for (directory, delegation) in self.records.clone().iter() {
             self.delegated_to.insert((delegation.session, *directory), ());
             self.add_reserved_ids(*directory, delegation);
         }
         for (_, tenure) in self.tenures.clone().iter() {
             self.count_budget(Budget::default(), tenure.budget);
+        }
+    }
+}
+
+impl State {
+    /// The directory whose delegation would cover the inode. `None` for a file that has no name, or is not in this group.
+    pub fn covering_directory(&self, inode: InodeId) -> Option<InodeId> {
+        match inode.kind() {
+            IdKind::Directory => Some(self.alias_of(inode).unwrap_or(inode)),
+            IdKind::File => self.namespace.inodes().get(&inode)?.named_in(),
+        }
+    }
+
+    /// The changes of the last log entry, if that was a batch and no retry.
+    pub fn last_batch(&self) -> &[AppliedChange] {
+        self.current.batch.as_deref().unwrap_or_default()
+    }
+
+    fn end_delegation(&mut self, directory: InodeId) {
+        let Some(delegation) = self.delegations.records.remove(&directory) else { return };
+        self.delegations.remove_reserved_ids(&delegation);
+        let Delegation { session, credit, .. } = delegation;
+        self.delegations.delegated_to.remove(&(session, directory));
+        self.delegations.tenures.change(&session, |tenure| tenure.count = tenure.count.saturating_sub(1));
+        self.quotas.return_credit(hierarchy!(self), directory, &credit);
+    }
+
+    pub(crate) fn end_tenure(&mut self, session: SessionId) {
+        self.remember_tenure(session);
+        let Some(tenure) = self.delegations.tenures.remove(&session) else { return };
+        self.delegations.count_budget(tenure.budget, Budget::default());
+        for directory in Vec::from_iter(self.delegations.of_session(session)) {
+            self.end_delegation(directory);
         }
     }
 }

@@ -5,19 +5,26 @@
 //! treat it like any other delegation.
 
 use super::BatchTerms;
-use crate::State;
 use crate::apply::ApplyContext;
+use crate::{Delegations, State};
 use mooseng_core::delegation::{BATCH_SPARES_MAX, IdRange};
 use mooseng_core::id::{IdKind, InodeId};
 
 /// How many ids a batch tries, to find those that hash to this group. A restore assumes a bounded rate.
 const TRIED_IDS_MAX: u32 = 4_096;
 
-impl State {
+impl Delegations {
     pub fn is_spare(&self, directory: InodeId) -> bool {
-        self.delegations.get(&directory).is_some_and(|delegation| delegation.is_spare)
+        self.records.get(&directory).is_some_and(|delegation| delegation.is_spare)
     }
 
+    /// A local mkdir has made the directory.
+    pub(super) fn use_spare(&mut self, directory: InodeId) {
+        self.records.change(&directory, |delegation| delegation.is_spare = false);
+    }
+}
+
+impl State {
     /// Grants the spares that the terms allow, with counters from the slot of a directory that the session holds.
     pub(super) fn grant_spares(
         &mut self,
@@ -34,19 +41,14 @@ impl State {
             && let Some(first) = self.next_id(region, IdKind::Directory, held.slot())
         {
             let mut tried = IdRange { first, count: tries_left }.ids();
-            let Some(spare) = tried.find(|id| self.owns(*id)) else { break };
+            let Some(spare) = tried.find(|id| self.layout.owns(*id)) else { break };
             tries_left -= (spare.counter() - first.counter()) as u32 + 1;
-            self.reserve_id(spare);
-            self.add_delegation(spare, ctx.session);
-            self.delegations.change(&spare, |delegation| delegation.is_spare = true);
+            self.namespace.reserve_id(spare);
+            self.delegations.add(spare, ctx.session);
+            self.delegations.records.change(&spare, |delegation| delegation.is_spare = true);
             self.refill_directory(ctx, spare, terms);
             spares.push(spare);
         }
         spares
-    }
-
-    /// A local mkdir has made the directory.
-    pub(super) fn use_spare(&mut self, directory: InodeId) {
-        self.delegations.change(&directory, |delegation| delegation.is_spare = false);
     }
 }

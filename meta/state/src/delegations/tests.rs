@@ -54,7 +54,7 @@ fn commit(state: &mut State, changes: Vec<LocalChange>) -> BatchAnswer {
 fn return_all(state: &mut State) {
     let empty = batch(state, HOLDER, Vec::new());
     let answer = send(state, HOLDER, LocalBatch { returned: empty.used.clone(), ..empty }).unwrap();
-    assert_eq!((answer.tenure, state.budgets(), check(state)), (0, Budget::default(), Ok(())));
+    assert_eq!((answer.tenure, state.delegations.budgets(), check(state)), (0, Budget::default(), Ok(())));
 }
 
 #[test]
@@ -78,13 +78,16 @@ fn a_batch_takes_effect_once_also_after_a_restart() {
     let first = apply_next(&mut state, command.kind.clone());
     let Reply::Outcome { outcome: Ok(Answer::Batch(answer)), .. } = &first else { panic!("{first:?}") };
     assert_eq!((answer.applied, answer.created[0].count, state.last_batch().len()), (33, 32, 33));
-    assert_eq!((state.holder(made), state.is_spare(made)), (Some(HOLDER), false));
+    assert_eq!((state.delegations.holder(made), state.delegations.is_spare(made)), (Some(HOLDER), false));
     let grant = answer.grants.iter().find(|grant| grant.directory == directory).unwrap();
     assert_eq!(Vec::from_iter(grant.ids.iter().map(|range| range.count)), [32, 128]);
 
     for mut state in [restore(image(&state)).unwrap(), state] {
         assert_eq!(apply_next(&mut state, command.kind.clone()), first);
-        assert_eq!((state.last_batch().len(), state.budgets(), check(&state)), (0, BUDGET_MAX, Ok(())));
+        assert_eq!(
+            (state.last_batch().len(), state.delegations.budgets(), check(&state)),
+            (0, BUDGET_MAX, Ok(()))
+        );
     }
 }
 
@@ -103,7 +106,7 @@ fn a_revocation_needs_disabled_caching_and_makes_late_batches_stale() {
     assert!(delegate(&mut state, HOLDER, directory).tenure > late.tenure);
     assert_eq!(send(&mut state, HOLDER, late), Err(Refusal::Stale));
     apply_next(&mut state, CommandKind::CloseSession { session: HOLDER });
-    assert_eq!((state.has_delegations(), check(&state)), (false, Ok(())));
+    assert_eq!((state.delegations.has_any(), check(&state)), (false, Ok(())));
 }
 
 fn late(state: &mut State, op: Op, terms: LateTerms) -> Outcome {
@@ -381,7 +384,7 @@ fn a_soft_limit_bounds_credit_and_a_new_quota_outdates_it() {
     mutate(&mut state, RIVAL, set_quota(directory, limit)).unwrap();
     assert_eq!(delegate(&mut state, HOLDER, directory).grants[0].credit.inodes, 1);
     assert!(state.outdated_delegations().is_empty());
-    state.learn_quota_version(9);
+    state.quotas.learn_quota_version(9);
     assert_eq!(state.outdated_delegations(), [directory]);
 }
 
@@ -396,10 +399,10 @@ fn credit_below_a_border_comes_from_the_allowance() {
 
     let claims = second.claims_for_limits(directory);
     apply_next(&mut second, BorderCommand::Claim(claims).into());
-    let (_, delivery) = second.deliveries(second.batch_slots(), usize::MAX).remove(0);
+    let (_, delivery) = second.deliveries(second.quotas.batch_slots(), usize::MAX).remove(0);
     let restrictions = Restrictions::default();
     apply_next(&mut first, BorderCommand::Deliver { delivery: delivery.clone(), restrictions }.into());
-    apply_next(&mut second, BorderCommand::Confirm(first.receipts_for(&delivery, usize::MAX)).into());
+    apply_next(&mut second, BorderCommand::Confirm(first.quotas.receipts_for(&delivery, usize::MAX)).into());
 
     let grant = delegate(&mut second, HOLDER, directory).grants.remove(0);
     assert_eq!(grant.credit.inodes, 999 / 16 / 2);

@@ -5,13 +5,25 @@ pub mod residence;
 
 use crate::command::Reply;
 use crate::store::field::keyed_records;
-use crate::{Keyed, Nonce, State, fields};
+use crate::store::subject::subject;
+use crate::{Keyed, Nonce, State, StateTable, fields};
 use mooseng_core::capability::{Key, PartAccess, PrincipalId};
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::export::{Export, ExportRule};
 use mooseng_core::id::SessionId;
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::namespace::Refusal;
+
+subject! {
+    /// The exports, and the keys that sign their access to parts.
+    pub struct Exports {
+        tables {
+            records: StateTable<ExportRecord> => pub records,
+            /// One record, once the leader has drawn keys.
+            access_keys: StateTable<AccessKeys>,
+        }
+    }
+}
 
 /// Max exports, including those that were revoked in this epoch or the one before.
 pub const EXPORTS_MAX: usize = 16_384;
@@ -84,87 +96,84 @@ pub fn owned_nonce(owner: PrincipalId, nonce: Nonce) -> Nonce {
     owned
 }
 
-impl State {
+impl Exports {
     pub fn keys(&self) -> Option<&AccessKeys> {
         self.access_keys.get(&())
     }
 
+    pub(crate) fn revoke(&mut self, principal: PrincipalId) -> Result<(), Refusal> {
+        let epoch = self.keys().ok_or(Refusal::NotFound)?.epoch;
+        let revoke = |record: &mut ExportRecord| record.revoked = record.revoked.or(Some(epoch));
+        self.records.change(&principal, revoke).map(drop).ok_or(Refusal::NotFound)
+    }
+
+    /// The export of a principal, unless it is revoked.
+    pub fn get(&self, principal: PrincipalId) -> Option<&Export> {
+        let record = self.records.get(&principal)?;
+        record.revoked.is_none().then_some(&record.export)
+    }
+
+    pub fn named(&self, name: &str) -> Option<&Export> {
+        let valid = self.records.iter().filter(|(_, record)| record.revoked.is_none());
+        valid.map(|(_, record)| &record.export).find(|export| export.name() == name)
+    }
+
+    pub fn revoked_principals(&self) -> impl Iterator<Item = PrincipalId> + '_ {
+        self.records.iter().filter(|(_, record)| record.revoked.is_some()).map(|(principal, _)| *principal)
+    }
+
+    /// What a further group of a restored cluster begins with.
+    pub(crate) fn for_further_group(&self) -> Self {
+        Self { access_keys: self.access_keys.clone(), ..Self::default() }
+    }
+}
+
+impl State {
     /// Takes over the root group's keys, unless they are older.
     pub(crate) fn copy_keys(&mut self, keys: AccessKeys) {
-        if self.keys().is_none_or(|own| own.epoch < keys.epoch) {
-            self.access_keys.insert((), keys);
+        if self.exports.keys().is_none_or(|own| own.epoch < keys.epoch) {
+            self.exports.access_keys.insert((), keys);
             forget_revoked(self, keys.epoch);
         }
     }
 
     pub fn export_copy(&self, session: SessionId) -> Option<ExportCopy> {
         Some(ExportCopy {
-            export: self.exports.keyed(self.session_owner(session)?)?,
-            keys: *self.keys()?,
+            export: self.exports.records.keyed(self.sessions.owner(session)?)?,
+            keys: *self.exports.keys()?,
             map_index: self.applied(),
         })
     }
 
     /// Refuses a copy that may be older than a revocation.
     pub(crate) fn adopt_export(&mut self, copy: &ExportCopy) -> Result<(), Refusal> {
-        if copy.map_index < self.map_index() {
+        if copy.map_index < self.layout.map_index() {
             return Err(Refusal::Conflict);
         }
         self.copy_keys(copy.keys);
-        if self.exports.get(&copy.export.key).is_none_or(|own| own.revoked.is_none()) {
+        if self.exports.records.get(&copy.export.key).is_none_or(|own| own.revoked.is_none()) {
             self.add_export(copy.export.record.clone());
         }
         Ok(())
     }
 
     fn add_export(&mut self, record: ExportRecord) {
-        if self.exports.is_empty() {
-            self.mark_all_inline();
+        if self.exports.records.is_empty() {
+            self.data.mark_all_inline();
         }
-        self.exports.insert(PrincipalId::of(&record.export.principal), record);
-    }
-
-    pub(crate) fn revoke_export(&mut self, principal: PrincipalId) -> Result<(), Refusal> {
-        let epoch = self.keys().ok_or(Refusal::NotFound)?.epoch;
-        let revoke = |record: &mut ExportRecord| record.revoked = record.revoked.or(Some(epoch));
-        self.exports.change(&principal, revoke).map(drop).ok_or(Refusal::NotFound)
-    }
-
-    /// The export of a principal, unless it is revoked.
-    pub fn export(&self, principal: PrincipalId) -> Option<&Export> {
-        let record = self.exports.get(&principal)?;
-        record.revoked.is_none().then_some(&record.export)
-    }
-
-    pub fn export_named(&self, name: &str) -> Option<&Export> {
-        let valid = self.exports.iter().filter(|(_, record)| record.revoked.is_none());
-        valid.map(|(_, record)| &record.export).find(|export| export.name() == name)
-    }
-
-    pub fn revoked_principals(&self) -> impl Iterator<Item = PrincipalId> + '_ {
-        self.exports.iter().filter(|(_, record)| record.revoked.is_some()).map(|(principal, _)| *principal)
-    }
-
-    pub fn sessions_of(&self, principal: PrincipalId) -> impl Iterator<Item = SessionId> + '_ {
-        let first: Nonce = (u128::from(principal.0) << 64).to_be_bytes();
-        let own = self.nonces.iter_from(&first).take_while(move |(nonce, _)| owner_of(nonce) == principal);
-        own.map(|(_, session)| *session)
-    }
-
-    pub fn session_owner(&self, session: SessionId) -> Option<PrincipalId> {
-        self.sessions.get(&session).map(|record| owner_of(&record.nonce))
+        self.exports.records.insert(PrincipalId::of(&record.export.principal), record);
     }
 
     /// The rule of a session's export, for checks that depend on the state at the time of `apply`.
     pub fn session_rule(&self, session: SessionId) -> Option<ExportRule> {
-        self.exports.get(&self.session_owner(session)?).map(|record| record.export.rule)
+        self.exports.records.get(&self.sessions.owner(session)?).map(|record| record.export.rule)
     }
 }
 
 pub fn apply(state: &mut State, command: &ExportCommand) -> Reply {
     let result = match command {
         ExportCommand::Grant(export) => grant(state, export),
-        ExportCommand::Revoke(principal) => state.revoke_export(PrincipalId::of(principal)),
+        ExportCommand::Revoke(principal) => state.exports.revoke(PrincipalId::of(principal)),
         ExportCommand::RotateKeys { epoch, key } => rotate_keys(state, *epoch, key),
     };
     result.map_or_else(Reply::Refused, |()| Reply::Done)
@@ -172,14 +181,14 @@ pub fn apply(state: &mut State, command: &ExportCommand) -> Reply {
 
 fn grant(state: &mut State, export: &Export) -> Result<(), Refusal> {
     let principal = PrincipalId::of(&export.principal);
-    state.keys().ok_or(Refusal::Invalid)?;
-    if state.owns(export.root) {
-        state.directory(export.root)?;
+    state.exports.keys().ok_or(Refusal::Invalid)?;
+    if state.layout.owns(export.root) {
+        state.namespace.directory(export.root)?;
     }
-    if state.exports.get(&principal).is_some() || state.export_named(export.name()).is_some() {
+    if state.exports.records.get(&principal).is_some() || state.exports.named(export.name()).is_some() {
         return Err(Refusal::Exists);
     }
-    if state.exports.len() >= EXPORTS_MAX {
+    if state.exports.records.len() >= EXPORTS_MAX {
         return Err(Refusal::NoSpace);
     }
     state.add_export(ExportRecord { export: export.clone(), revoked: None });
@@ -187,7 +196,7 @@ fn grant(state: &mut State, export: &Export) -> Result<(), Refusal> {
 }
 
 fn rotate_keys(state: &mut State, epoch: u64, key: &Key) -> Result<(), Refusal> {
-    let keys = match state.keys() {
+    let keys = match state.exports.keys() {
         None if epoch == 1 => {
             AccessKeys { epoch, tag_key: key.derive(0), epoch_keys: [1, 2, 3].map(|at| key.derive(at)) }
         }
@@ -198,7 +207,7 @@ fn rotate_keys(state: &mut State, epoch: u64, key: &Key) -> Result<(), Refusal> 
         }
         _ => return Err(Refusal::Conflict),
     };
-    state.access_keys.insert((), keys);
+    state.exports.access_keys.insert((), keys);
     forget_revoked(state, epoch);
     Ok(())
 }
@@ -206,9 +215,9 @@ fn rotate_keys(state: &mut State, epoch: u64, key: &Key) -> Result<(), Refusal> 
 fn forget_revoked(state: &mut State, epoch: u64) {
     let is_over = |record: &ExportRecord| record.revoked.is_some_and(|revoked| revoked + 2 <= epoch);
     let over: Vec<_> =
-        state.exports.iter().filter(|(_, record)| is_over(record)).map(|(id, _)| *id).collect();
+        state.exports.records.iter().filter(|(_, record)| is_over(record)).map(|(id, _)| *id).collect();
     for principal in over {
-        state.exports.remove(&principal);
+        state.exports.records.remove(&principal);
     }
 }
 
@@ -253,7 +262,13 @@ mod tests {
             assert_eq!(apply(&mut state, &command), reply, "{command:?}");
         }
         let restored = restore(image(&state)).unwrap();
-        assert_eq!((restored.keys(), restored.export_named("a")), (state.keys(), Some(&new)));
-        assert_eq!(restored.revoked_principals().collect::<Vec<_>>(), [PrincipalId::of(&old.principal)]);
+        assert_eq!(
+            (restored.exports.keys(), restored.exports.named("a")),
+            (state.exports.keys(), Some(&new))
+        );
+        assert_eq!(
+            restored.exports.revoked_principals().collect::<Vec<_>>(),
+            [PrincipalId::of(&old.principal)]
+        );
     }
 }

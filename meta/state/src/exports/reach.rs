@@ -94,7 +94,8 @@ impl Climb {
             if at == root || reached.contains(&at) {
                 break ClimbEnd::ExportRoot;
             }
-            let (Some(steps), Some(parent)) = (steps_left.get().checked_sub(1), state.recorded_parent(at))
+            let (Some(steps), Some(parent)) =
+                (steps_left.get().checked_sub(1), state.namespace.recorded_parent(at))
             else {
                 break ClimbEnd::Nowhere;
             };
@@ -117,16 +118,16 @@ impl Climb {
 }
 
 fn undecided(state: &State, directory: InodeId) -> Option<Undecided> {
-    if !state.owns(directory) {
-        return Some(Undecided::Border { directory, owner: state.owner_of(directory) });
+    if !state.layout.owns(directory) {
+        return Some(Undecided::Border { directory, owner: state.layout.owner_of(directory) });
     }
-    state.is_wholly_locked(directory).then_some(Undecided::Locked)
+    state.transactions.is_wholly_locked(directory).then_some(Undecided::Locked)
 }
 
 /// Could any user of this export open the file with `access`? Requests on open files name no user, and a
 /// hostile mount skips the open. As with NFS, the owner always may, because it could change the mode.
 pub fn may_use(state: &State, rule: &ExportRule, inode: InodeId, access: Access) -> Result<(), Refusal> {
-    let Ok(record) = state.inode_with_acl(inode) else { return Ok(()) };
+    let Ok(record) = state.namespace.inode_with_acl(inode) else { return Ok(()) };
     if rule.squash_uid(record.uid) == record.uid {
         return Ok(());
     }

@@ -6,13 +6,23 @@
 
 use super::reach::{STEPS_MAX, may_use};
 use crate::store::field::keyed_records;
-use crate::{State, fields};
+use crate::store::subject::subject;
+use crate::{BySlot, Namespace, State, StateTable, Trash, Undo, fields};
 use mooseng_core::export::Export;
 use mooseng_core::history::{Snapshot, SnapshotNumber};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::Access;
 use mooseng_core::time::WallTime;
 use mooseng_core::{limit, plant};
+
+subject! {
+    /// The last move of each directory that a snapshot or the trash knows from before.
+    pub struct LastMoves {
+        slot_tables {
+            records: BySlot<StateTable<crate::exports::residence::LastMove>> => pub(crate) records,
+        }
+    }
+}
 
 /// Max parents that one call visits.
 const ADVANCE_STEPS_MAX: u32 = 256;
@@ -82,13 +92,13 @@ impl Residence {
         for _ in 0..limit!(ADVANCE_STEPS_MAX, 4) {
             let Some(at) = self.at else { break };
             self.at = if at == export.root || state.alias_of(export.root) == Some(at) {
-                let united = [at, export.root].map(|root| state.last_move(root).united);
+                let united = [at, export.root].map(|root| state.last_moves.get(root).united);
                 let united = united[0].latest(united[1]);
                 self.since = std::mem::replace(&mut self.latest, MoveTime::MIN).latest(united);
                 (self.since.time > united.time).then_some(self.directory)
             } else if at == InodeId::ROOT || self.steps_left == 0 {
                 None
-            } else if !state.owns(at) || state.is_wholly_locked(at) {
+            } else if !state.layout.owns(at) || state.transactions.is_wholly_locked(at) {
                 break;
             } else {
                 self.steps_left -= 1;
@@ -102,7 +112,8 @@ impl Residence {
 
     /// The parent just before `since`.
     fn parent(&mut self, state: &State, at: InodeId) -> Option<InodeId> {
-        if let Some(last) = plant!("moved-directory-brings-its-past", state.last_moves.get(&at), None) {
+        if let Some(last) = plant!("moved-directory-brings-its-past", state.last_moves.records.get(&at), None)
+        {
             if last.entered_source.time >= self.since.time {
                 return None;
             }
@@ -112,53 +123,62 @@ impl Residence {
             }
             self.latest = self.latest.latest(last.left_source);
         }
-        let parent = state.alias_of(at).or(state.recorded_parent(at)).or(state.removed_from(at));
+        let parent =
+            state.alias_of(at).or(state.namespace.recorded_parent(at)).or(state.trash.removed_from(at));
         parent.filter(|parent| *parent != at)
     }
 }
 
-impl State {
+impl LastMoves {
     /// Call this before the directory's ctime changes. Its own trash is no newer than that, whatever the clocks show.
-    pub(crate) fn note_move(&mut self, directory: InodeId, source: InodeId, time: WallTime) {
-        let Some(record) = self.inodes.get(&directory) else { return };
-        let number = self.snapshot_numbers(directory.volume()).current;
-        let LastMove { left_source: entered_source, united, .. } = self.last_move(directory);
+    pub(crate) fn note(
+        &mut self,
+        undo: &Undo,
+        namespace: &Namespace,
+        directory: InodeId,
+        source: InodeId,
+        time: WallTime,
+    ) {
+        let Some(record) = namespace.inodes().get(&directory) else { return };
+        let number = undo.snapshot_numbers(directory.volume()).current;
+        let LastMove { left_source: entered_source, united, .. } = self.get(directory);
         let left_source = MoveTime { time: time.max(record.ctime), number }.latest(entered_source);
-        self.last_moves.insert(directory, LastMove { source, entered_source, left_source, united });
+        self.records.insert(directory, LastMove { source, entered_source, left_source, united });
     }
 
-    /// Call this before the trash of either directory moves to the other.
-    pub(crate) fn note_foreign_trash(&mut self, directory: InodeId, other: InodeId, time: WallTime) {
-        let Some(record) = self.inodes.get(&other) else { return };
-        if self.directory(directory).is_ok() && !self.has_empty_trash(other) {
-            let last = self.last_move(directory);
-            let united = MoveTime { time: time.max(record.ctime), ..MoveTime::MIN }.latest(last.united);
-            self.last_moves.insert(directory, LastMove { united, ..last });
-        }
-    }
-
-    fn last_move(&self, directory: InodeId) -> LastMove {
+    fn get(&self, directory: InodeId) -> LastMove {
         let never = MoveTime::MIN;
         let none =
             LastMove { source: InodeId::ROOT, entered_source: never, left_source: never, united: never };
-        self.last_moves.get(&directory).copied().unwrap_or(none)
+        self.records.get(&directory).copied().unwrap_or(none)
     }
 
     /// Call this after an inode has left the tree or the trash.
-    pub(crate) fn forget_move(&mut self, inode: InodeId) {
-        if inode.kind() == IdKind::Directory && self.last_moves.contains(&inode) && self.is_purged(inode) {
-            self.last_moves.remove(&inode);
+    pub(crate) fn forget(&mut self, trash: &Trash, namespace: &Namespace, inode: InodeId) {
+        if inode.kind() == IdKind::Directory
+            && self.records.contains(&inode)
+            && trash.is_purged(namespace, inode)
+        {
+            self.records.remove(&inode);
         }
     }
 
-    fn is_purged(&self, directory: InodeId) -> bool {
-        !self.inodes.contains(&directory) && !self.is_trashed(directory)
-    }
-
-    pub(crate) fn check_last_moves(&self) -> Result<(), String> {
-        match self.last_moves.iter().find(|(directory, _)| self.is_purged(**directory)) {
+    pub(crate) fn check_last_moves(&self, trash: &Trash, namespace: &Namespace) -> Result<(), String> {
+        match self.records.iter().find(|(directory, _)| trash.is_purged(namespace, **directory)) {
             Some((directory, _)) => Err(format!("{directory:?} is gone, but its last move is recorded")),
             None => Ok(()),
+        }
+    }
+}
+
+impl State {
+    /// Call this before the trash of either directory moves to the other.
+    pub(crate) fn note_foreign_trash(&mut self, directory: InodeId, other: InodeId, time: WallTime) {
+        let Some(record) = self.namespace.inodes().get(&other) else { return };
+        if self.namespace.directory(directory).is_ok() && !self.has_empty_trash(other) {
+            let last = self.last_moves.get(directory);
+            let united = MoveTime { time: time.max(record.ctime), ..MoveTime::MIN }.latest(last.united);
+            self.last_moves.records.insert(directory, LastMove { united, ..last });
         }
     }
 }

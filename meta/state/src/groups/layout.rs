@@ -1,7 +1,7 @@
 //! The root group's table of groups. The groups that the cluster began with need no record. No number is reused.
 
 use crate::store::record::{Reader, Sink, StateRecord};
-use crate::{Field, Removal, State, fields};
+use crate::{Field, Layout, Removal, Scalars, State, StateConfig, fields};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::Refusal;
@@ -89,7 +89,7 @@ macro_rules! by_group {
 
 by_group!(AddedGroup = 140, PlacedLeader = 141, Placement = 142, Removal = 188);
 
-impl State {
+impl Layout {
     pub fn placement(&self, group: GroupId) -> Option<&Placement> {
         self.placements.get(&group)
     }
@@ -131,35 +131,12 @@ impl State {
         })
     }
 
-    /// The first replica of a group on a server, if that server's replica of the root group is a founder.
-    ///
-    /// Both share a journal. So a server that has lost the group's records has another ID in the root group.
-    pub fn first_replica(
-        &self,
-        group: GroupId,
-        (server, root_replica): (ServerId, ReplicaId),
-    ) -> Option<(ReplicaId, Members, State)> {
-        if self.is_removed(group) {
-            return None;
-        }
-        let founders = &self.added_groups.get(&group)?.founders;
-        let (replica, _) =
-            founders.iter().find(|(replica, member)| member.server == server && *replica == root_replica)?;
-        Some((replica, founders.clone(), self.first_state(group)?))
-    }
-
-    /// The state in which an added group began, even if it is removed by now.
-    pub fn first_state(&self, group: GroupId) -> Option<State> {
-        let AddedGroup { founders, created, level, .. } = self.added_groups.get(&group)?;
-        let mut state = self.of_added_group(group, *created);
-        state.config.level = *level;
-        let unused = founders.iter().map(|(replica, _)| replica.0.saturating_add(1));
-        state.scalars.next_replica = unused.fold(state.scalars.next_replica, u64::max);
-        state.inherit_generation(self);
-        Some(state)
-    }
-
-    pub(crate) fn apply_layout(&mut self, command: &LayoutCommand) -> Result<(), Refusal> {
+    pub(crate) fn apply_layout(
+        &mut self,
+        config: &StateConfig,
+        scalars: &Scalars,
+        command: &LayoutCommand,
+    ) -> Result<(), Refusal> {
         let last = self.last_group();
         match *command {
             _ if self.group() != GroupId::ROOT => return Err(Refusal::Invalid),
@@ -169,8 +146,8 @@ impl State {
                 }
                 let added = AddedGroup {
                     founders: founders.clone(),
-                    created: self.applied(),
-                    level: self.level(),
+                    created: scalars.applied,
+                    level: config.level,
                     is_ready: false,
                     nonce,
                 };
@@ -192,11 +169,41 @@ impl State {
             LayoutCommand::PlaceReplicas { group, placement: None } => {
                 self.placements.remove(&group);
             }
-            LayoutCommand::AdvanceRemoval { group, from } => self.advance_removal(group, from)?,
+            LayoutCommand::AdvanceRemoval { group, from } => self.advance_removal(scalars, group, from)?,
             LayoutCommand::PlaceLeader { group, server, time } => {
                 self.placed_leaders.insert(group, PlacedLeader { server, time });
             }
         }
         Ok(())
+    }
+}
+
+impl State {
+    /// The first replica of a group on a server, if that server's replica of the root group is a founder.
+    ///
+    /// Both share a journal. So a server that has lost the group's records has another ID in the root group.
+    pub fn first_replica(
+        &self,
+        group: GroupId,
+        (server, root_replica): (ServerId, ReplicaId),
+    ) -> Option<(ReplicaId, Members, State)> {
+        if self.layout.is_removed(group) {
+            return None;
+        }
+        let founders = &self.layout.added_groups.get(&group)?.founders;
+        let (replica, _) =
+            founders.iter().find(|(replica, member)| member.server == server && *replica == root_replica)?;
+        Some((replica, founders.clone(), self.first_state(group)?))
+    }
+
+    /// The state in which an added group began, even if it is removed by now.
+    pub fn first_state(&self, group: GroupId) -> Option<State> {
+        let AddedGroup { founders, created, level, .. } = self.layout.added_groups.get(&group)?;
+        let mut state = self.of_added_group(group, *created);
+        state.config.level = *level;
+        let unused = founders.iter().map(|(replica, _)| replica.0.saturating_add(1));
+        state.scalars.next_replica = unused.fold(state.scalars.next_replica, u64::max);
+        state.inherit_generation(self);
+        Some(state)
     }
 }

@@ -1,8 +1,9 @@
 //! Which group a state belongs to, and which slots it owns.
 
+use crate::data::loans::LoanSerial;
 use crate::store::field::keyed_records;
-use crate::{SlotSet, State, StateConfig, fields};
-use mooseng_core::id::{GroupId, IdKind, InodeId, SLOTS, Slot};
+use crate::{AllocatedReplica, Layout, Nonce, Scalars, SlotSet, State, StateConfig, StateTable, fields};
+use mooseng_core::id::{GroupId, IdKind, InodeId, ReplicaId, SLOTS, ServerId, Slot};
 use mooseng_core::slot_table::{Ownership, SlotTable};
 use std::sync::Arc;
 
@@ -43,29 +44,7 @@ impl Owners {
     }
 }
 
-impl State {
-    /// The first state of one of the groups 1 to `groups`. Only the root group has the root directory.
-    pub fn of_group(config: StateConfig, group: GroupId, groups: u16) -> Self {
-        let membership = Membership { group, groups, map_index: 0 };
-        assert!(membership.is_valid() && group.0 <= groups.into(), "{group} is not one of {groups} groups");
-        Self::of_member(config, membership)
-    }
-
-    /// The first state of a group that this root group has added at a log index. It owns no slot.
-    pub(crate) fn of_added_group(&self, group: GroupId, map_index: u64) -> Self {
-        Self::of_member(self.config, Membership { group, groups: self.groups_count(), map_index })
-    }
-
-    fn of_member(config: StateConfig, membership: Membership) -> Self {
-        let mut state = Self::vacant(config);
-        if membership.group != GroupId::ROOT {
-            state.inodes.remove(&InodeId::ROOT);
-        }
-        state.membership.insert((), membership);
-        state.rebuild_owners();
-        state
-    }
-
+impl Layout {
     /// Makes this the root group of a cluster that begins anew with this many groups.
     pub(crate) fn become_root_group(&mut self, groups: u16) {
         self.moved_slots = Default::default();
@@ -130,19 +109,6 @@ impl State {
         self.slot_table().owner(slot) == self.group()
     }
 
-    pub fn owned_slots(&self) -> impl Iterator<Item = Slot> {
-        // A volume's slot has a member or a counter once it is in use.
-        let members = self.volume_parts.partitions().map(|(slot, _)| slot);
-        let first = Slot::new(SLOTS).unwrap_or_default();
-        let counters = self.counters.iter_from(&SLOTS).map(|(slot, _)| *slot);
-        let counters = counters.chain(self.slice_counters.iter_from(&SLOTS).map(|(slot, _)| *slot));
-        let mut volumes = SlotSet::from_iter(members.chain(counters.filter_map(Slot::new)));
-        let group = self.group();
-        let moved = self.moved_slots.iter_from(&first).filter(|(_, line)| line.group == group);
-        volumes.extend(moved.map(|(slot, _)| *slot));
-        self.slot_table().slots_of(group).take_while(move |slot| *slot < first).chain(volumes)
-    }
-
     /// Identifies the slots that have moved to this group.
     pub fn slot_gains(&self) -> u64 {
         self.slot_table().gains_hash(self.group())
@@ -153,11 +119,68 @@ impl State {
         inode == InodeId::UNUSED || self.owner_of(inode) == self.group()
     }
 
+    pub(crate) fn allocated_replica(&self, server: ServerId) -> Option<(Nonce, ReplicaId)> {
+        self.replicas.get(&server).map(|record| (record.nonce, record.replica))
+    }
+
+    pub(crate) fn record_replica(&mut self, server: ServerId, replica: AllocatedReplica) {
+        self.replicas.insert(server, replica);
+    }
+
+    pub(crate) fn forget_replicas(&mut self) {
+        self.replicas = StateTable::default();
+    }
+
+    /// Drops all that refers to the number or the log of a group.
+    pub(crate) fn forget_groups(&mut self) {
+        self.added_groups = StateTable::default();
+        self.placed_leaders = StateTable::default();
+        self.placements = StateTable::default();
+        self.removals = StateTable::default();
+    }
+}
+
+impl State {
+    /// The first state of one of the groups 1 to `groups`. Only the root group has the root directory.
+    pub fn of_group(config: StateConfig, group: GroupId, groups: u16) -> Self {
+        let membership = Membership { group, groups, map_index: 0 };
+        assert!(membership.is_valid() && group.0 <= groups.into(), "{group} is not one of {groups} groups");
+        Self::of_member(config, membership)
+    }
+
+    /// The first state of a group that this root group has added at a log index. It owns no slot.
+    pub(crate) fn of_added_group(&self, group: GroupId, map_index: u64) -> Self {
+        Self::of_member(self.config, Membership { group, groups: self.layout.groups_count(), map_index })
+    }
+
+    fn of_member(config: StateConfig, membership: Membership) -> Self {
+        let mut state = Self::vacant(config);
+        if membership.group != GroupId::ROOT {
+            state.namespace.remove_inode(InodeId::ROOT);
+        }
+        state.layout.membership.insert((), membership);
+        state.layout.rebuild_owners();
+        state
+    }
+
+    pub fn owned_slots(&self) -> impl Iterator<Item = Slot> {
+        // A volume's slot has a member or a counter once it is in use.
+        let members = self.volumes.volume_parts().partitions().map(|(slot, _)| slot);
+        let first = Slot::new(SLOTS).unwrap_or_default();
+        let counters = self.namespace.counters().iter_from(&SLOTS).map(|(slot, _)| *slot);
+        let counters = counters.chain(self.data.slice_counters().iter_from(&SLOTS).map(|(slot, _)| *slot));
+        let mut volumes = SlotSet::from_iter(members.chain(counters.filter_map(Slot::new)));
+        let group = self.layout.group();
+        let moved = self.layout.moved_slots.iter_from(&first).filter(|(_, line)| line.group == group);
+        volumes.extend(moved.map(|(slot, _)| *slot));
+        self.layout.slot_table().slots_of(group).take_while(move |slot| *slot < first).chain(volumes)
+    }
+
     /// May a new directory of this group get this id?
     pub(crate) fn may_allocate(&self, id: InodeId) -> bool {
         let slot = id.birth_slot();
         let is_unused =
             self.next_id(0, IdKind::Directory, slot).is_some_and(|next| next.counter() <= id.counter());
-        id.kind() == IdKind::Directory && is_unused && self.owns_slot(slot) && self.owns(id)
+        id.kind() == IdKind::Directory && is_unused && self.layout.owns_slot(slot) && self.layout.owns(id)
     }
 }

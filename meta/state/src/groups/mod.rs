@@ -6,21 +6,44 @@ pub(crate) mod layout;
 pub(crate) mod membership;
 pub(crate) mod removal;
 
+use crate::groups::membership::{Membership, Owners};
 use crate::slots::steps;
 use crate::transaction::footprint::Footprint;
 use crate::transaction::prepare::intent_of;
 use crate::transaction::{prepare, view};
+use mooseng_core::slot_table::Ownership;
 
 use crate::apply::ApplyContext;
 use crate::command::{Effect, GroupCommand, Plan, Reply, SlotCommand};
 use crate::delegations::{self, BatchTerms};
 use crate::sessions::{self, SessionRequest};
-use crate::{State, volumes};
+use crate::store::subject::subject;
+use crate::{AllocatedReplica, Payer, Placement, State, StateTable, volumes};
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::id::{GroupId, IdKind, InodeId};
 use mooseng_core::namespace::{Op, Refusal};
 use mooseng_core::plant;
 use mooseng_core::time::WallTime;
+
+subject! {
+    /// The groups of the cluster, their servers, and the slots that each owns.
+    pub struct Layout {
+        tables {
+            replicas: StateTable<AllocatedReplica> => pub(crate) replicas,
+            /// One record, unless the state is vacant.
+            membership: StateTable<Membership>,
+            added_groups: StateTable<layout::AddedGroup>,
+            placed_leaders: StateTable<layout::PlacedLeader>,
+            placements: StateTable<Placement>,
+            removals: StateTable<crate::Removal>,
+            /// The owners of the slots that have moved. Only the lines of this group's own slots are always current.
+            moved_slots: StateTable<Ownership> => pub moved_slots,
+        }
+        indexes {
+            owners: Owners,
+        }
+    }
+}
 
 pub(super) fn apply(
     state: &mut State,
@@ -34,7 +57,7 @@ pub(super) fn apply(
         | GroupCommand::CopyKeys(_)
         | GroupCommand::CopyExport(_)
         | GroupCommand::RevokeExport { .. }
-            if state.group() == GroupId::ROOT =>
+            if state.layout.group() == GroupId::ROOT =>
         {
             return Reply::Refused(Refusal::Invalid);
         }
@@ -42,35 +65,38 @@ pub(super) fn apply(
             return sessions::register(state, (*session, *nonce, *caches), *map_index, effects);
         }
         GroupCommand::EndSessions { sessions, map_index } => {
-            state.raise_map_index(*map_index);
+            state.layout.raise_map_index(*map_index);
             for session in sessions {
                 effects.extend(sessions::end(state, *session).then_some(Effect::SessionEnded(*session)));
             }
         }
         GroupCommand::Barrier { backup } => backup.iter().for_each(|backup| state.hold_for_backup(*backup)),
-        GroupCommand::EndBackups(held) => state.end_backups(held),
+        GroupCommand::EndBackups(held) => state.backups.end(&state.scalars, held),
         GroupCommand::Borders(command) => state.apply_border(command, time),
         GroupCommand::CopyKeys(keys) => state.copy_keys(*keys),
         GroupCommand::CopyExport(copy) => {
             return state.adopt_export(copy).map_or_else(Reply::Refused, |()| Reply::Done);
         }
         GroupCommand::RevokeExport { principal, map_index } => {
-            state.raise_map_index(*map_index);
+            state.layout.raise_map_index(*map_index);
             // Only the groups that the export has used have a copy.
-            let _ = state.revoke_export(PrincipalId(*principal));
+            let _ = state.exports.revoke(PrincipalId(*principal));
         }
         GroupCommand::Owners(command) => {
             return state.apply_owners(command).map_or_else(Reply::Refused, |()| Reply::Done);
         }
         GroupCommand::Layout(command) => {
-            return state.apply_layout(command).map_or_else(Reply::Refused, |()| Reply::Done);
+            return state
+                .layout
+                .apply_layout(&state.config, &state.scalars, command)
+                .map_or_else(Reply::Refused, |()| Reply::Done);
         }
         GroupCommand::Snapshots(command) => {
             return state.apply_snapshots(command).map_or_else(Reply::Refused, |()| Reply::Done);
         }
         GroupCommand::Prepare(prepare) => return prepare::prepare(state, index, prepare),
         GroupCommand::Close => return state.close().map_or_else(Reply::Refused, |()| Reply::Done),
-        GroupCommand::Slots(SlotCommand::Stage { .. }) if state.is_closed() => {
+        GroupCommand::Slots(SlotCommand::Stage { .. }) if state.layout.is_closed() => {
             return Reply::Refused(Refusal::Conflict);
         }
         GroupCommand::Slots(command) => return steps::apply(state, command).unwrap_or_else(Reply::Refused),
@@ -82,12 +108,12 @@ pub(super) fn apply(
         GroupCommand::EndLoans { returns, .. } => {
             returns.iter().for_each(|returned| state.end_loan(returned))
         }
-        GroupCommand::ForgetReturns(returns) => {
-            returns.iter().for_each(|returned| state.forget_return(returned))
-        }
+        GroupCommand::ForgetReturns(returns) => returns
+            .iter()
+            .for_each(|returned| state.data.forget_return(&state.layout, &state.moves, returned)),
         GroupCommand::Forget { intents } => {
             for intent in intents {
-                state.commit_records.remove(intent);
+                state.transactions.forget_commit(intent);
             }
         }
     }
@@ -128,25 +154,28 @@ pub(super) fn mutate(
     let created = plan.late.and_then(|late| state.late_id(request.session, &late, op));
     let ctx = ApplyContext { new_inode: created, ..*ctx };
     let payment = plan.late.and_then(|late| state.late_payment(request.session, &late, op));
-    state.is_prepaid = payment.is_some();
-    // The quota of its owner would keep a file even from lost+found.
-    state.spares_owners = plan.late.is_some() && state.forced_owners(request.session).is_none();
+    state.current.payer = if payment.is_some() {
+        Payer::Credit
+    } else if plan.late.is_some() && state.forced_owners(request.session).is_none() {
+        Payer::DirectoryQuotas
+    } else {
+        Payer::AllQuotas
+    };
     let reply = match op.inodes()[0].and_then(InodeId::volume) {
         Some(volume) => volumes::mutate(state, volume, request, &ctx, op, plan),
         None => mutate_planned(state, (index, term), request, &ctx, (op, plan), is_new),
     };
-    state.is_prepaid = false;
-    state.spares_owners = false;
+    state.current.payer = Payer::AllQuotas;
     if is_new && matches!(reply, Reply::Outcome { outcome: Ok(_), .. }) {
-        state.record_removed_name(op, plan.late.map(|late| late.tenure));
+        state.delegations.record_removed_name(op, plan.late.map(|late| late.tenure));
         if let Some(payment) = &payment {
-            state.pay_late(payment);
+            state.delegations.pay_late(payment);
         }
     }
     if let (Some(id), Some(late)) = (created, plan.late)
-        && state.inodes.contains(&id)
+        && state.namespace.inodes().contains(&id)
     {
-        state.take_late_id(late.tenure, id);
+        state.delegations.take_late_id(late.tenure, id);
     }
     reply
 }
@@ -184,14 +213,17 @@ fn mutate_planned(
 fn is_current(state: &State, term: u64, ctx: &ApplyContext<'_>, op: &Op, plan: &Plan) -> bool {
     // A leader of a later term may have reported the transaction as aborted.
     let may_decide = plan.transaction.map_or(plan.evidence.is_empty(), |transaction| {
-        transaction.group == state.group() && plant!("commit-in-later-term", transaction.term == term, true)
+        transaction.group == state.layout.group()
+            && plant!("commit-in-later-term", transaction.term == term, true)
     });
     let has_id = || match plan.new_inode {
         Some(id) if id.volume().is_some() => volumes::is_root(id),
         // Another group has reserved the id of a remote directory.
-        Some(id) => !state.owns(id) || state.may_allocate(id),
+        Some(id) => !state.layout.owns(id) || state.may_allocate(id),
         None if ctx.new_inode.is_some() => true,
-        None => state.next_id(ctx.region, IdKind::Directory, op.slot()).is_none_or(|id| state.owns(id)),
+        None => {
+            state.next_id(ctx.region, IdKind::Directory, op.slot()).is_none_or(|id| state.layout.owns(id))
+        }
     };
     may_decide && (!matches!(op, Op::Mkdir { .. }) || has_id())
 }
@@ -199,9 +231,11 @@ fn is_current(state: &State, term: u64, ctx: &ApplyContext<'_>, op: &Op, plan: &
 /// The reply to an operation that another group must execute or coordinate.
 pub fn wrong_group(state: &State, op: &Op) -> Option<Reply> {
     let slot = match (op, op.inodes()) {
-        (Op::SetAccessTimes { times }, _) => times.iter().find(|time| !state.owns(time.inode))?.inode.slot(),
-        (_, [Some(inode), None]) if state.owns(inode) => return None,
-        _ => Some(op.slot()).filter(|slot| !state.owns_slot(*slot))?,
+        (Op::SetAccessTimes { times }, _) => {
+            times.iter().find(|time| !state.layout.owns(time.inode))?.inode.slot()
+        }
+        (_, [Some(inode), None]) if state.layout.owns(inode) => return None,
+        _ => Some(op.slot()).filter(|slot| !state.layout.owns_slot(*slot))?,
     };
     Some(Reply::WrongGroup { slot })
 }

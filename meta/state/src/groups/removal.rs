@@ -3,7 +3,7 @@
 //! A closed group has nothing that another group needs, and never gets anything. Only clients may still need its
 //! cached replies.
 
-use crate::{State, fields};
+use crate::{Layout, Scalars, State, fields};
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::namespace::Refusal;
 
@@ -23,7 +23,7 @@ fields!(enum Removal {
     3 => Removed,
 });
 
-impl State {
+impl Layout {
     pub fn removal(&self, group: GroupId) -> Option<Removal> {
         self.removals.get(&group).copied()
     }
@@ -41,41 +41,19 @@ impl State {
         self.removal(self.group()).is_some()
     }
 
-    /// The sessions that were open when the root group closed a group.
-    pub fn sessions_of_closed(&self, group: GroupId) -> impl Iterator<Item = SessionId> {
-        let end = match self.removal(group) {
-            Some(Removal::Closed { sessions_below }) => sessions_below,
-            _ => 0,
-        };
-        self.sessions().take_while(move |session| session.0 < end)
-    }
-
-    pub fn may_close(&self) -> bool {
-        self.group() != GroupId::ROOT
-            && self.owned_slots().next().is_none()
-            && self.departure().is_none()
-            && self.arriving().is_none()
-            && self.intents.is_empty()
-            && self.commit_records.is_empty()
-            && !self.has_border_work()
-    }
-
-    pub(super) fn close(&mut self) -> Result<(), Refusal> {
-        if !self.may_close() {
-            return Err(Refusal::Conflict);
-        }
-        self.removals.insert(self.group(), Removal::Closed { sessions_below: self.next_session() });
-        Ok(())
-    }
-
     /// Takes a group from the stage `from` to the next one. A late or repeated command is refused.
-    pub(super) fn advance_removal(&mut self, group: GroupId, from: Option<Removal>) -> Result<(), Refusal> {
+    pub(super) fn advance_removal(
+        &mut self,
+        scalars: &Scalars,
+        group: GroupId,
+        from: Option<Removal>,
+    ) -> Result<(), Refusal> {
         if self.removal(group) != from || !self.ready_groups().any(|ready| ready == group) {
             return Err(Refusal::Conflict);
         }
         let next = match from {
             None => Removal::Leaving,
-            Some(Removal::Leaving) => Removal::Closed { sessions_below: self.next_session() },
+            Some(Removal::Leaving) => Removal::Closed { sessions_below: scalars.next_session },
             Some(Removal::Closed { .. } | Removal::Removed) => {
                 self.placements.remove(&group);
                 self.placed_leaders.remove(&group);
@@ -83,6 +61,37 @@ impl State {
             }
         };
         self.removals.insert(group, next);
+        Ok(())
+    }
+}
+
+impl State {
+    /// The sessions that were open when the root group closed a group.
+    pub fn sessions_of_closed(&self, group: GroupId) -> impl Iterator<Item = SessionId> {
+        let end = match self.layout.removal(group) {
+            Some(Removal::Closed { sessions_below }) => sessions_below,
+            _ => 0,
+        };
+        self.sessions.ids().take_while(move |session| session.0 < end)
+    }
+
+    pub fn may_close(&self) -> bool {
+        self.layout.group() != GroupId::ROOT
+            && self.owned_slots().next().is_none()
+            && self.moves.departure(&self.layout).is_none()
+            && self.moves.arriving().is_none()
+            && self.transactions.intents_table().is_empty()
+            && self.transactions.commit_records_table().is_empty()
+            && !self.quotas.has_border_work()
+    }
+
+    pub(super) fn close(&mut self) -> Result<(), Refusal> {
+        if !self.may_close() {
+            return Err(Refusal::Conflict);
+        }
+        self.layout
+            .removals
+            .insert(self.layout.group(), Removal::Closed { sessions_below: self.next_session() });
         Ok(())
     }
 }

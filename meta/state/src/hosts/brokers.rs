@@ -3,9 +3,9 @@
 //! A user's name ends with the broker's, as in `reader/anna.sso`. So a broker cannot take the name of another's user.
 
 use super::{Grant, HostRefusal};
-use crate::State;
 use crate::fields;
 use crate::store::field::keyed_records;
+use crate::{Hosts, State};
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::identity::{Principal, Role, Roles};
 use mooseng_core::plant;
@@ -40,33 +40,33 @@ pub fn parse_roles<'a>(names: impl Iterator<Item = &'a str>) -> Result<Roles, Ma
 
 /// The refusal does not tell whether the export exists.
 pub(super) fn check(state: &State, broker: &Principal, user: &Principal) -> Result<(), HostRefusal> {
-    let is_its_user = match state.export(PrincipalId::of(user)) {
+    let is_its_user = match state.exports.get(PrincipalId::of(user)) {
         Some(export) => {
             let is_named = export.broker.as_ref() == Some(broker);
             export.principal == *user && plant!("broker-gets-any-export", is_named, true)
         }
-        None => user.broker().as_ref() == Some(broker) && state.roles_of(broker).contains(user.role()),
+        None => user.broker().as_ref() == Some(broker) && state.hosts.roles_of(broker).contains(user.role()),
     };
-    if state.is_revoked(broker) || !is_its_user {
+    if state.hosts.is_revoked(broker) || !is_its_user {
         return Err(HostRefusal::NotBrokered);
     }
-    if state.is_revoked(user) { Err(HostRefusal::NameRevoked) } else { Ok(()) }
+    if state.hosts.is_revoked(user) { Err(HostRefusal::NameRevoked) } else { Ok(()) }
 }
 
 /// Bounds the records of certificates, since a broker chooses the names of its users.
 pub(super) fn check_capacity(state: &State, time: WallTime, grant: &Grant) -> Result<(), HostRefusal> {
     let Grant::Brokered { broker, user } = grant else { return Ok(()) };
-    if user.role() == Role::Mount || state.certified.get(user).is_some() {
+    if user.role() == Role::Mount || state.hosts.certified.get(user).is_some() {
         return Ok(());
     }
-    let valid = state.certified.iter().filter(|(_, record)| time <= record.expires);
+    let valid = state.hosts.certified.iter().filter(|(_, record)| time <= record.expires);
     if valid.filter(|(other, _)| other.broker().as_ref() == Some(broker)).count() >= USERS_MAX {
         return Err(HostRefusal::TooMany("4,096 users of a broker within 8 hours"));
     }
     Ok(())
 }
 
-impl State {
+impl Hosts {
     /// Has an operator created a token for this broker, and not revoked it?
     pub fn has_broker(&self, broker: &Principal) -> bool {
         self.brokers.get(broker).is_some() && !self.is_revoked(broker)

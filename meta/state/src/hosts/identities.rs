@@ -2,7 +2,7 @@
 
 use super::rules::check_grant;
 use super::{CertifiedClient, Grant, RotationStage, Stage};
-use crate::State;
+use crate::{Exports, Hosts, State};
 use bytes::Bytes;
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::identity::{Principal, Role};
@@ -22,22 +22,45 @@ pub(super) fn certify(
     let has_new_signer =
         matches!(RotationStage::after(steps), RotationStage::Reissuing | RotationStage::Dropping);
     let new = CertifiedClient { authority: steps / ROTATION_STEPS + u64::from(has_new_signer), expires };
-    let old = state.certified.get(principal).copied();
+    let old = state.hosts.certified.get(principal).copied();
     if old.is_none() {
-        for (other, record) in state.certified.clone().iter() {
-            if !state.accepts(other, record) || (record.expires < time && state.is_brokered_user(other)) {
-                state.certified.remove(other);
+        for (other, record) in state.hosts.certified.clone().iter() {
+            if !state.hosts.accepts(&state.exports, other, record)
+                || (record.expires < time && state.hosts.is_brokered_user(other))
+            {
+                state.hosts.certified.remove(other);
             }
         }
     }
-    state.certified.insert(principal.clone(), old.map_or(new, |old| old.max(new)));
+    state.hosts.certified.insert(principal.clone(), old.map_or(new, |old| old.max(new)));
+}
+
+impl Hosts {
+    /// Finds a principal that this root group has a record of.
+    pub fn principal_with(&self, id: PrincipalId) -> Option<Principal> {
+        let of_hosts = self.all().flat_map(|(number, host)| host.principals(number));
+        let clients = self.certified.iter().map(|(principal, _)| principal).chain(self.revoked());
+        of_hosts.chain(clients.cloned()).find(|principal| PrincipalId::of(principal) == id)
+    }
+
+    fn admits(&self, exports: &Exports, client: &Principal) -> bool {
+        !self.is_revoked(client)
+            && (client.role() != Role::Mount || exports.get(PrincipalId::of(client)).is_some())
+    }
+
+    /// Some servers trust the old CA until a rotation has ended.
+    fn accepts(&self, exports: &Exports, client: &Principal, record: &CertifiedClient) -> bool {
+        self.admits(exports, client) && record.authority >= self.rotation().steps / ROTATION_STEPS
+    }
 }
 
 impl State {
     /// Sorted by their end.
     pub fn valid_tokens(&self, now: WallTime) -> Vec<TokenStatus> {
-        let admitting = self.tokens.iter().filter(|(_, token)| match &token.grant {
-            Grant::Client(principal) | Grant::SignIn(principal) => self.admits(principal),
+        let admitting = self.hosts.tokens.iter().filter(|(_, token)| match &token.grant {
+            Grant::Client(principal) | Grant::SignIn(principal) => {
+                self.hosts.admits(&self.exports, principal)
+            }
             // At the limit, it becomes usable again when a host leaves.
             Grant::Hosts { .. } => true,
             grant => check_grant(self, grant).is_ok(),
@@ -56,17 +79,17 @@ impl State {
     /// Sorted by principal. The credentials of a host count until it is removed.
     pub fn valid_credentials(&self, now: WallTime) -> Vec<CredentialStatus> {
         let mut valid = Vec::new();
-        for (number, host) in self.hosts().filter(|(_, host)| host.stage != Stage::Removed) {
-            let admitted = host.principals(number).filter(|principal| !self.is_revoked(principal));
+        for (number, host) in self.hosts.all().filter(|(_, host)| host.stage != Stage::Removed) {
+            let admitted = host.principals(number).filter(|principal| !self.hosts.is_revoked(principal));
             valid.extend(admitted.map(|principal| CredentialStatus {
                 principal: principal.to_string(),
                 host: host.name.to_string(),
                 ..CredentialStatus::default()
             }));
         }
-        for (principal, record) in self.certified.iter() {
-            if self.accepts(principal, record) && now <= record.expires {
-                let export = self.export(PrincipalId::of(principal));
+        for (principal, record) in self.hosts.certified.iter() {
+            if self.hosts.accepts(&self.exports, principal, record) && now <= record.expires {
+                let export = self.exports.get(PrincipalId::of(principal));
                 valid.push(CredentialStatus {
                     principal: principal.to_string(),
                     host: String::new(),
@@ -74,7 +97,7 @@ impl State {
                         .map(|export| String::from_utf8_lossy(&export.path).into())
                         .unwrap_or_default(),
                     expires: Some(record.expires.0),
-                    may: self.roles_of(principal).iter().map(|role| role.as_str().to_owned()).collect(),
+                    may: self.hosts.roles_of(principal).iter().map(|role| role.as_str().to_owned()).collect(),
                 });
             }
         }
@@ -84,24 +107,9 @@ impl State {
 
     /// The metaloggers that have got a certificate and are not revoked, sorted by name.
     pub fn metaloggers(&self) -> impl Iterator<Item = &Principal> {
-        let clients = self.certified.iter().map(|(principal, _)| principal);
-        clients.filter(|principal| principal.role() == Role::Metalogger && self.admits(principal))
-    }
-
-    /// Finds a principal that this root group has a record of.
-    pub fn principal_with(&self, id: PrincipalId) -> Option<Principal> {
-        let of_hosts = self.hosts().flat_map(|(number, host)| host.principals(number));
-        let clients = self.certified.iter().map(|(principal, _)| principal).chain(self.revoked());
-        of_hosts.chain(clients.cloned()).find(|principal| PrincipalId::of(principal) == id)
-    }
-
-    fn admits(&self, client: &Principal) -> bool {
-        !self.is_revoked(client)
-            && (client.role() != Role::Mount || self.export(PrincipalId::of(client)).is_some())
-    }
-
-    /// Some servers trust the old CA until a rotation has ended.
-    fn accepts(&self, client: &Principal, record: &CertifiedClient) -> bool {
-        self.admits(client) && record.authority >= self.rotation().steps / ROTATION_STEPS
+        let clients = self.hosts.certified.iter().map(|(principal, _)| principal);
+        clients.filter(|principal| {
+            principal.role() == Role::Metalogger && self.hosts.admits(&self.exports, principal)
+        })
     }
 }

@@ -32,12 +32,32 @@ pub use rules::{
     METADATA_HOSTS_MAX, add_disk, add_host, after_new_group, chunk_process, execute, usual_metadata_hosts,
 };
 
-use crate::State;
+use crate::store::subject::subject;
+use crate::{State, StateTable};
 use mooseng_core::env::Authority;
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{CertificateAuthority, IdentityError, MasterKey, Principal, PrivateKey, Role};
 use mooseng_core::setting::Setting;
 use mooseng_meta_raft::members::{Roster, RosterEntry};
+
+subject! {
+    /// The cluster's CA, its hosts, and the credentials that it has issued.
+    pub struct Hosts {
+        tables {
+            authority: StateTable<AuthorityRecord> => pub(crate) authority_table,
+            /// Join tokens, by the hash of their secret.
+            tokens: StateTable<TokenRecord> => pub tokens,
+            records: StateTable<HostRecord> => pub(crate) records,
+            revoked: StateTable<RevokedPrincipal> => pub revoked_table,
+            next_number: StateTable<NextNumber>,
+            rotation: StateTable<RotationRecord>,
+            invited: StateTable<InvitedPrincipal>,
+            certified: StateTable<CertifiedClient>,
+            brokers: StateTable<BrokerRecord>,
+            data_paths: StateTable<DataPath>,
+        }
+    }
+}
 
 /// Max length of the path that a server reports.
 pub const DATA_PATH_BYTES_MAX: usize = 255;
@@ -81,7 +101,7 @@ impl AuthorityRecord {
     }
 }
 
-impl State {
+impl Hosts {
     /// Gives the first state of a cluster its CA.
     pub fn found_authority(&mut self, authority: AuthorityRecord) {
         self.authority.insert((), authority);
@@ -93,12 +113,12 @@ impl State {
     }
 
     /// All hosts that ever joined, by number.
-    pub fn hosts(&self) -> impl Iterator<Item = (ServerId, &HostRecord)> {
-        self.hosts.iter().map(|(number, host)| (*number, host))
+    pub fn all(&self) -> impl Iterator<Item = (ServerId, &HostRecord)> {
+        self.records.iter().map(|(number, host)| (*number, host))
     }
 
-    pub fn host(&self, number: ServerId) -> Option<&HostRecord> {
-        self.hosts.get(&number)
+    pub fn get(&self, number: ServerId) -> Option<&HostRecord> {
+        self.records.get(&number)
     }
 
     /// Empty if the server has not reported it.
@@ -108,13 +128,13 @@ impl State {
 
     /// The host to which a server's or a host's principal belongs.
     pub fn host_of(&self, principal: &Principal) -> Option<(ServerId, &HostRecord)> {
-        self.hosts().find(|(number, host)| host.principals(*number).any(|own| own == *principal))
+        self.all().find(|(number, host)| host.principals(*number).any(|own| own == *principal))
     }
 
     /// Is this a server or a host that the list of hosts lacks? A restore forgets those that joined after the backup.
     pub fn is_unlisted(&self, principal: &Principal) -> bool {
         reserved_number(principal).is_some()
-            && self.hosts().next().is_some()
+            && self.all().next().is_some()
             && self.host_of(principal).is_none()
     }
 
@@ -134,33 +154,34 @@ impl State {
             && !self.is_brokered_user(principal)
     }
 
-    pub fn member_hosts(&self) -> impl Iterator<Item = (ServerId, &HostRecord)> {
-        self.hosts().filter(|(_, host)| host.stage == Stage::Member)
+    pub fn members(&self) -> impl Iterator<Item = (ServerId, &HostRecord)> {
+        self.all().filter(|(_, host)| host.stage == Stage::Member)
     }
 
+    pub(crate) fn mark_all(&mut self) {
+        for number in Vec::from_iter(self.all().map(|(number, _)| number)) {
+            self.records.change(&number, |host| host.is_marked = true);
+        }
+    }
+}
+
+impl State {
     /// The servers from which the group chooses its voters. `None` without hosts: then every replica votes.
     pub fn roster(&self) -> Option<Roster> {
-        self.hosts().next()?;
+        self.hosts.all().next()?;
         let entry = |host: &HostRecord| RosterEntry {
             rack: host.rack.clone(),
             is_leaving: host.stage != Stage::Member,
             is_needed: false,
-            is_in_maintenance: self.is_in_maintenance(host),
+            is_in_maintenance: self.disks.is_in_maintenance(host),
             successor: host.successor,
         };
         let servers =
-            self.hosts().filter(|(_, host)| host.metadata).map(|(number, host)| (number, entry(host)));
+            self.hosts.all().filter(|(_, host)| host.metadata).map(|(number, host)| (number, entry(host)));
         Some(Roster {
             servers: servers.collect(),
-            is_large: self.member_hosts().count() >= LARGE_HOSTS_MIN,
-            voters_max: self.setting(Setting::Voters).map(|count| count as usize),
+            is_large: self.hosts.members().count() >= LARGE_HOSTS_MIN,
+            voters_max: self.settings.get(Setting::Voters).map(|count| count as usize),
         })
-    }
-
-    /// A host is in maintenance while all its chunk servers are.
-    fn is_in_maintenance(&self, host: &HostRecord) -> bool {
-        let mut servers =
-            host.chunk_servers().filter(|server| self.chunk_server(*server).is_some()).peekable();
-        servers.peek().is_some() && servers.all(|server| self.server_mode(server).maintenance.is_some())
     }
 }

@@ -89,11 +89,12 @@ impl RotationProgress {
     /// The principals that have not completed the last step, each with the reason.
     pub fn awaited(&self, state: &State) -> BTreeMap<Principal, String> {
         let mut awaited = BTreeMap::new();
-        if state.rotation_stage() == RotationStage::Idle {
+        if state.hosts.rotation_stage() == RotationStage::Idle {
             return awaited;
         }
-        if state.rotation_stage() == RotationStage::Reissuing {
-            for (number, _) in state.hosts().filter(|(_, host)| host.metadata && host.stage != Stage::Removed)
+        if state.hosts.rotation_stage() == RotationStage::Reissuing {
+            for (number, _) in
+                state.hosts.all().filter(|(_, host)| host.metadata && host.stage != Stage::Removed)
             {
                 let why = match self.master_keys.get(&number) {
                     Some(Ok(())) => continue,
@@ -125,12 +126,12 @@ impl RotationProgress {
     /// A forced rotation skips silent members at once, and the others after one window. It never skips a majority of
     /// the voters: no leader could then admit them again.
     pub fn may_advance(&self, state: &State, members: &Members, now: Instant) -> bool {
-        if state.rotation_stage() == RotationStage::Idle || now.since(self.listening) < self.window {
+        if state.hosts.rotation_stage() == RotationStage::Idle || now.since(self.listening) < self.window {
             return false;
         }
         let awaited = self.awaited(state);
         let is_late = now.since(self.version.1) >= self.window;
-        let is_skipped = |why: &String| state.rotation().is_forced && (is_late || why == SILENT);
+        let is_skipped = |why: &String| state.hosts.rotation().is_forced && (is_late || why == SILENT);
         let is_done = |server| !awaited.contains_key(&Principal::meta(server));
         awaited.values().all(is_skipped)
             && members.quorum(|replica| is_done(members.get(replica)?.server).then_some(())).is_some()
@@ -139,7 +140,9 @@ impl RotationProgress {
 
 /// The other regions that would refuse a gateway with one of the current CAs.
 fn untrusting_regions(state: &State) -> Vec<Principal> {
-    let Some((federation, current)) = state.federation().zip(state.authorities()) else { return Vec::new() };
+    let Some((federation, current)) = state.volumes.federation().zip(state.authorities()) else {
+        return Vec::new();
+    };
     let mut regions = Vec::new();
     for (region, entry) in federation.table.iter().flat_map(|table| &table.regions) {
         let Some(known) = federation.known.get(region).filter(|known| !known.is_removed && !entry.is_removed)
@@ -157,19 +160,21 @@ fn untrusting_regions(state: &State) -> Vec<Principal> {
 
 /// The principals that must report. A host's own credential needs a server that renews it.
 fn required(state: &State) -> impl Iterator<Item = Principal> + '_ {
-    let hosts = state.hosts().filter(|(_, host)| host.stage != Stage::Removed).flat_map(|(number, host)| {
-        let has_disks = host.chunk_servers().any(|disk| !state.server_mode(disk).is_retired);
-        let chunk = has_disks.then(|| Principal::chunk(super::chunk_process(number)));
-        let meta = host.metadata.then(|| Principal::meta(number));
-        let mut principals: Vec<_> = chunk.into_iter().chain(meta).collect();
-        if !principals.is_empty() {
-            principals.push(host.principal(number));
-        }
-        principals
-    });
+    let hosts =
+        state.hosts.all().filter(|(_, host)| host.stage != Stage::Removed).flat_map(|(number, host)| {
+            let has_disks = host.chunk_servers().any(|disk| !state.disks.mode(disk).is_retired);
+            let chunk = has_disks.then(|| Principal::chunk(super::chunk_process(number)));
+            let meta = host.metadata.then(|| Principal::meta(number));
+            let mut principals: Vec<_> = chunk.into_iter().chain(meta).collect();
+            if !principals.is_empty() {
+                principals.push(host.principal(number));
+            }
+            principals
+        });
     // The certificates from a broker cannot follow a rotation. Their holders get new ones.
-    let is_renewed = |id: PrincipalId| state.export(id).is_some_and(|export| export.broker.is_none());
-    let is_mounted = move |id: PrincipalId| is_renewed(id) && state.sessions_of(id).next().is_some();
-    let mounts = state.exports.iter().filter(move |(id, _)| is_mounted(**id));
+    let is_renewed = |id: PrincipalId| state.exports.get(id).is_some_and(|export| export.broker.is_none());
+    let is_mounted =
+        move |id: PrincipalId| is_renewed(id) && state.sessions.of_principal(id).next().is_some();
+    let mounts = state.exports.records().iter().filter(move |(id, _)| is_mounted(**id));
     hosts.chain(mounts.map(|(_, record)| record.export.principal.clone()))
 }

@@ -13,9 +13,9 @@
 //! there, whichever server leads.
 
 use super::{AuthorityRecord, HostRefusal, Stage};
-use crate::State;
 use crate::fields;
 use crate::store::field::keyed_records;
+use crate::{Hosts, State};
 use bytes::Bytes;
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::env::Authority;
@@ -60,7 +60,7 @@ fields!(struct RotationRecord { steps, is_forced, other, sealed_key, sealed_mast
     where |record| record.steps <= COUNT_MAX);
 keyed_records! { 55 => RotationRecord: (), }
 
-impl State {
+impl Hosts {
     pub fn rotation(&self) -> RotationRecord {
         self.rotation.get(&()).cloned().unwrap_or_default()
     }
@@ -72,20 +72,6 @@ impl State {
     /// The number of rotations that have begun. Each has drawn a master key.
     pub(crate) fn master_key_number(&self) -> u64 {
         self.rotation().steps.div_ceil(RotationStage::ALL.len() as u64)
-    }
-
-    /// `None` in a cluster without a CA in its state.
-    pub fn authorities(&self) -> Option<Authorities> {
-        let RotationRecord { steps, other, dropped, .. } = self.rotation();
-        // A restored cluster repeats steps, with another CA.
-        let (version, rotating) = (self.generation() + steps, self.rotation_stage() != RotationStage::Idle);
-        Some(Authorities {
-            signing: self.authority()?.certificate.0.clone(),
-            other,
-            dropped,
-            version,
-            rotating,
-        })
     }
 
     /// Opens the signing CA, and returns it with its master key. During a rotation, the key before suffices.
@@ -104,6 +90,23 @@ impl State {
     }
 }
 
+impl State {
+    /// `None` in a cluster without a CA in its state.
+    pub fn authorities(&self) -> Option<Authorities> {
+        let RotationRecord { steps, other, dropped, .. } = self.hosts.rotation();
+        // A restored cluster repeats steps, with another CA.
+        let (version, rotating) =
+            (self.backups.generation() + steps, self.hosts.rotation_stage() != RotationStage::Idle);
+        Some(Authorities {
+            signing: self.hosts.authority()?.certificate.0.clone(),
+            other,
+            dropped,
+            version,
+            rotating,
+        })
+    }
+}
+
 /// Does nothing unless `steps` steps precede it, so a late or repeated command is harmless. The same holds for
 /// [`advance`], and for [`force`] of another rotation.
 pub(super) fn begin(
@@ -112,16 +115,20 @@ pub(super) fn begin(
     next: &AuthorityRecord,
     sealed_master_key: &Bytes,
 ) -> Result<(), HostRefusal> {
-    let record = state.rotation();
-    if record.steps != steps || state.rotation_stage() != RotationStage::Idle || state.authority().is_none() {
+    let record = state.hosts.rotation();
+    if record.steps != steps
+        || state.hosts.rotation_stage() != RotationStage::Idle
+        || state.hosts.authority().is_none()
+    {
         return Ok(());
     }
-    if state.hosts().any(|(_, host)| host.metadata && host.stage == Stage::Leaving) {
+    if state.hosts.all().any(|(_, host)| host.metadata && host.stage == Stage::Leaving) {
         return Err(HostRefusal::StillLeaving);
     }
     let (other, sealed_key) = (next.certificate.0.clone(), next.sealed_key.clone());
     let sealed_master_key = sealed_master_key.clone();
     state
+        .hosts
         .rotation
         .insert((), RotationRecord { steps: steps + 1, other, sealed_key, sealed_master_key, ..record });
     Ok(())
@@ -129,21 +136,23 @@ pub(super) fn begin(
 
 pub(super) fn force(state: &mut State, steps: u64) {
     let rotation = |steps: u64| steps / RotationStage::ALL.len() as u64;
-    if rotation(state.rotation().steps) == rotation(steps) && state.rotation_stage() != RotationStage::Idle {
-        state.rotation.change(&(), |record| record.is_forced = true);
+    if rotation(state.hosts.rotation().steps) == rotation(steps)
+        && state.hosts.rotation_stage() != RotationStage::Idle
+    {
+        state.hosts.rotation.change(&(), |record| record.is_forced = true);
     }
 }
 
 pub(super) fn advance(state: &mut State, steps: u64) {
-    let mut record = state.rotation();
+    let mut record = state.hosts.rotation();
     // Whichever master key opens the CA must also open all class keys.
     if record.steps != steps || state.keys_to_reseal().next().is_some() {
         return;
     }
-    match state.rotation_stage() {
+    match state.hosts.rotation_stage() {
         RotationStage::Idle => return,
         RotationStage::Announced => {
-            state.authority.change(&(), |signing| {
+            state.hosts.authority.change(&(), |signing| {
                 signing.sealed_key = take(&mut record.sealed_key);
                 record.other = replace(&mut signing.certificate, Certificate(take(&mut record.other))).0;
             });
@@ -157,5 +166,5 @@ pub(super) fn advance(state: &mut State, steps: u64) {
         }
     }
     record.steps += 1;
-    state.rotation.insert((), record);
+    state.hosts.rotation.insert((), record);
 }

@@ -46,13 +46,13 @@ pub fn execute(state: &mut State, time: WallTime, command: &HostCommand) -> Resu
         HostCommand::CreateToken { hash, grant, uses, lifetime } => {
             create_token(state, time, hash, (grant, *uses, *lifetime))?;
         }
-        HostCommand::DeleteToken { hash } => drop(state.tokens.remove(hash)),
+        HostCommand::DeleteToken { hash } => drop(state.hosts.tokens.remove(hash)),
         HostCommand::SetDataPath { server, path } => {
-            state.data_paths.insert(server.clone(), DataPath(path.clone()));
+            state.hosts.data_paths.insert(server.clone(), DataPath(path.clone()));
         }
         HostCommand::SetBroker { broker, may } => {
             check_grant(state, &Grant::Client(broker.clone()))?;
-            state.brokers.insert(broker.clone(), BrokerRecord(*may));
+            state.hosts.brokers.insert(broker.clone(), BrokerRecord(*may));
         }
         HostCommand::Leave { host } => leave(state, *host)?,
         HostCommand::Remove { host } => remove(state, *host)?,
@@ -74,35 +74,35 @@ pub fn execute(state: &mut State, time: WallTime, command: &HostCommand) -> Resu
 /// `unused` must exceed those numbers.
 pub fn after_new_group(state: &mut State, unused: u64) {
     delete_tokens(state, |_| true);
-    if let Some(NextNumber { host, disk }) = state.next_number.get(&()).copied() {
+    if let Some(NextNumber { host, disk }) = state.hosts.next_number.get(&()).copied() {
         let next = NextNumber { host: host.max(unused), disk: disk.max(unused + FIRST_DISK_OFFSET) };
-        state.next_number.insert((), next);
+        state.hosts.next_number.insert((), next);
     }
 }
 
 /// Repeats a revocation of the lost history. That had removed the principal's host, if there is one.
 fn revoke_again(state: &mut State, principal: &Principal) -> Result<(), HostRefusal> {
-    if let Some((host, _)) = state.host_of(principal) {
+    if let Some((host, _)) = state.hosts.host_of(principal) {
         leave(state, host)?;
     }
-    state.revoked.insert(principal.clone(), RevokedPrincipal);
+    state.hosts.revoked.insert(principal.clone(), RevokedPrincipal);
     Ok(())
 }
 
 pub(super) fn delete_tokens(state: &mut State, is_stale: impl Fn(&TokenRecord) -> bool) {
     let stale: Vec<[u8; 32]> =
-        state.tokens.iter().filter(|(_, token)| is_stale(token)).map(|(hash, _)| *hash).collect();
-    stale.iter().for_each(|hash| drop(state.tokens.remove(hash)));
+        state.hosts.tokens.iter().filter(|(_, token)| is_stale(token)).map(|(hash, _)| *hash).collect();
+    stale.iter().for_each(|hash| drop(state.hosts.tokens.remove(hash)));
 }
 
 fn member(state: &State, host: ServerId) -> Result<&HostRecord, HostRefusal> {
-    let record = state.host(host).ok_or(HostRefusal::UnknownHost)?;
+    let record = state.hosts.get(host).ok_or(HostRefusal::UnknownHost)?;
     if record.stage == Stage::Member { Ok(record) } else { Err(HostRefusal::HostGone) }
 }
 
 /// A leaving host may need new certificates to hand its data over.
 fn admitted(state: &State, host: ServerId) -> Result<&HostRecord, HostRefusal> {
-    let record = state.host(host).ok_or(HostRefusal::UnknownHost)?;
+    let record = state.hosts.get(host).ok_or(HostRefusal::UnknownHost)?;
     if record.stage == Stage::Removed {
         return Err(HostRefusal::HostGone);
     }
@@ -120,12 +120,12 @@ pub(super) fn check_grant(state: &State, grant: &Grant) -> Result<(), HostRefusa
             Err(HostRefusal::TooManyMetadataHosts)
         }
         Grant::Hosts { .. } => Ok(()),
-        Grant::Replacement(host) => match state.host(*host).ok_or(HostRefusal::UnknownHost)?.successor {
+        Grant::Replacement(host) => match state.hosts.get(*host).ok_or(HostRefusal::UnknownHost)?.successor {
             Some(successor) if member(state, successor).is_ok() => Err(HostRefusal::AlreadyReplaced),
             _ => Ok(()),
         },
         Grant::Readmission(host) => admitted(state, *host).map(drop),
-        Grant::Client(principal) | Grant::SignIn(principal) if state.is_revoked(principal) => {
+        Grant::Client(principal) | Grant::SignIn(principal) if state.hosts.is_revoked(principal) => {
             Err(HostRefusal::NameRevoked)
         }
         Grant::Client(principal) => check_client(principal),
@@ -143,7 +143,7 @@ fn create_token(
     check_grant(state, grant)?;
     brokers::check_capacity(state, time, grant)?;
     let counted =
-        state.tokens.iter().filter(|(_, token)| token.expires > time && token.grant.broker().is_none());
+        state.hosts.tokens.iter().filter(|(_, token)| token.expires > time && token.grant.broker().is_none());
     if grant.broker().is_none() && counted.count() >= TOKENS_MAX {
         return Err(HostRefusal::TooMany("1,000 unexpired tokens"));
     }
@@ -159,23 +159,26 @@ fn create_token(
     }
     if let Grant::Client(principal) = grant
         && principal.role() != Role::Mount
-        && state.invited.len() < INVITED_MAX
+        && state.hosts.invited.len() < INVITED_MAX
     {
-        state.invited.insert(principal.clone(), InvitedPrincipal);
+        state.hosts.invited.insert(principal.clone(), InvitedPrincipal);
     }
-    if state.tokens.get(hash).is_none() {
+    if state.hosts.tokens.get(hash).is_none() {
         let expires = WallTime(time.0.saturating_add(lifetime.as_nanos() as i64));
-        state.tokens.insert(*hash, TokenRecord { grant: grant.clone(), uses, expires, joiners: Vec::new() });
+        state
+            .hosts
+            .tokens
+            .insert(*hash, TokenRecord { grant: grant.clone(), uses, expires, joiners: Vec::new() });
     }
     Ok(())
 }
 
 /// Leaves fewer than `count_max` tokens of a kind. It deletes the used ones first, and then the oldest.
 fn evict_tokens(state: &mut State, count_max: usize, is_of_kind: impl Fn(&Grant) -> bool) {
-    let own = state.tokens.iter().filter(|(_, token)| is_of_kind(&token.grant));
+    let own = state.hosts.tokens.iter().filter(|(_, token)| is_of_kind(&token.grant));
     let mut own: Vec<_> = own.map(|(hash, token)| (token.joiners.is_empty(), token.expires, *hash)).collect();
     own.sort_unstable();
-    own.iter().rev().skip(count_max - 1).for_each(|(.., hash)| drop(state.tokens.remove(hash)));
+    own.iter().rev().skip(count_max - 1).for_each(|(.., hash)| drop(state.hosts.tokens.remove(hash)));
 }
 
 fn use_token(
@@ -185,8 +188,11 @@ fn use_token(
     joiner: Joiner,
     host: Option<&NewHost>,
 ) -> Result<ServerId, HostRefusal> {
-    let token =
-        state.tokens.get(hash).filter(|token| plant!("expired-token-accepted", time < token.expires, true));
+    let token = state
+        .hosts
+        .tokens
+        .get(hash)
+        .filter(|token| plant!("expired-token-accepted", time < token.expires, true));
     let token = token.ok_or(HostRefusal::UnknownToken)?;
     let is_retry = token.joiners.contains(&joiner);
     if is_retry {
@@ -197,7 +203,7 @@ fn use_token(
     let grant = token.grant.clone();
     let number = admit(state, &grant, (joiner, is_retry), host)?;
     if !is_retry {
-        state.tokens.change(hash, |token| token.joiners.push(joiner));
+        state.hosts.tokens.change(hash, |token| token.joiners.push(joiner));
     }
     Ok(number)
 }
@@ -211,10 +217,10 @@ fn admit(
     // A nonce may have joined under several tokens. A retry gets its newest host, and never one of another role.
     let has_role = |host: &HostRecord| match grant {
         Grant::Hosts { metadata } => host.metadata == *metadata,
-        Grant::Replacement(old) => state.host(*old).is_some_and(|old| old.metadata == host.metadata),
+        Grant::Replacement(old) => state.hosts.get(*old).is_some_and(|old| old.metadata == host.metadata),
         _ => false,
     };
-    let earlier = state.hosts().filter(|(_, host)| host.joiner == joiner && has_role(host));
+    let earlier = state.hosts.all().filter(|(_, host)| host.joiner == joiner && has_role(host));
     let earlier = earlier.map(|(number, _)| number).max();
     match (grant, host, earlier) {
         (Grant::Client(_) | Grant::SignIn(_) | Grant::Brokered { .. }, None, _) => {
@@ -255,12 +261,12 @@ impl HostRefusal {
 
 fn check_unique(state: &State, host: &NewHost, replaced: Option<ServerId>) -> Result<(), HostRefusal> {
     let is_taken =
-        state.member_hosts().any(|(number, other)| other.name == host.name && Some(number) != replaced);
+        state.hosts.members().any(|(number, other)| other.name == host.name && Some(number) != replaced);
     if is_taken { Err(HostRefusal::NameTaken) } else { Ok(()) }
 }
 
 fn metadata_hosts(state: &State) -> usize {
-    state.member_hosts().filter(|(_, host)| host.metadata).count()
+    state.hosts.members().filter(|(_, host)| host.metadata).count()
 }
 
 /// How many hosts run a metadata server unless an operator chooses otherwise: five voters and two standbys.
@@ -276,13 +282,13 @@ fn replace(
 ) -> Result<ServerId, HostRefusal> {
     check_grant(state, &Grant::Replacement(old))?;
     check_unique(state, host, Some(old))?;
-    let metadata = state.host(old).is_some_and(|old| old.metadata);
+    let metadata = state.hosts.get(old).is_some_and(|old| old.metadata);
     let number = add_host(state, host, metadata, joiner)?;
     // The old host may itself have been about to replace another.
     let waiting =
-        state.hosts().filter(|(_, other)| other.stage == Stage::Leaving && other.successor == Some(old));
+        state.hosts.all().filter(|(_, other)| other.stage == Stage::Leaving && other.successor == Some(old));
     for replaced in waiting.map(|(number, _)| number).chain([old]).collect::<Vec<_>>() {
-        state.hosts.change(&replaced, |record| {
+        state.hosts.records.change(&replaced, |record| {
             record.successor = Some(number);
             if record.stage == Stage::Member {
                 record.stage = Stage::Leaving;
@@ -295,17 +301,18 @@ fn replace(
 /// Whether a server has or had this number, or a host's first disk will get it.
 fn is_used(state: &State, number: u64) -> bool {
     let server = ServerId(number);
-    let is_host = |number: Option<u64>| number.is_some_and(|number| state.host(ServerId(number)).is_some());
+    let is_host =
+        |number: Option<u64>| number.is_some_and(|number| state.hosts.get(ServerId(number)).is_some());
     is_host(Some(number))
         || is_host(number.checked_sub(FIRST_DISK_OFFSET))
-        || state.chunk_server(server).is_some()
-        || state.server_mode(server).is_retired
-        || state.allocated_replica(server).is_some()
-        || state.hosts().any(|(_, host)| host.chunk_servers().any(|other| other == server))
+        || state.disks.get(server).is_some()
+        || state.disks.mode(server).is_retired
+        || state.layout.allocated_replica(server).is_some()
+        || state.hosts.all().any(|(_, host)| host.chunk_servers().any(|other| other == server))
 }
 
 fn next_numbers(state: &State) -> NextNumber {
-    state.next_number.get(&()).copied().unwrap_or(FIRST_NUMBERS)
+    state.hosts.next_number.get(&()).copied().unwrap_or(FIRST_NUMBERS)
 }
 
 pub fn add_host(
@@ -314,7 +321,7 @@ pub fn add_host(
     metadata: bool,
     joiner: Joiner,
 ) -> Result<ServerId, HostRefusal> {
-    if state.hosts.len() >= HOSTS_MAX {
+    if state.hosts.records.len() >= HOSTS_MAX {
         return Err(HostRefusal::TooMany("4,096 hosts"));
     }
     let next = next_numbers(state);
@@ -325,12 +332,16 @@ pub fn add_host(
     let number = plant!(
         "host-number-reused",
         number,
-        state.hosts().find(|(_, host)| host.stage == Stage::Removed).map_or(number, |(removed, _)| removed.0)
+        state
+            .hosts
+            .all()
+            .find(|(_, host)| host.stage == Stage::Removed)
+            .map_or(number, |(removed, _)| removed.0)
     );
-    state.next_number.insert((), NextNumber { host: number + 1, ..next });
+    state.hosts.next_number.insert((), NextNumber { host: number + 1, ..next });
     let NewHost { name, rack, address, .. } = host.clone();
     let (disks, stage, successor) = (Vec::new(), Stage::Member, None);
-    state.hosts.insert(
+    state.hosts.records.insert(
         ServerId(number),
         HostRecord { name, rack, address, metadata, disks, stage, successor, joiner, is_marked: false },
     );
@@ -339,7 +350,7 @@ pub fn add_host(
 
 pub fn add_disk(state: &mut State, host: ServerId, name: &str) -> Result<ServerId, HostRefusal> {
     if let Some((_, server)) = admitted(state, host)?.disks.iter().find(|(other, _)| **other == *name) {
-        return if state.server_mode(*server).is_retired {
+        return if state.disks.mode(*server).is_retired {
             Err(HostRefusal::DiskRetired)
         } else {
             Ok(*server)
@@ -347,7 +358,7 @@ pub fn add_disk(state: &mut State, host: ServerId, name: &str) -> Result<ServerI
     }
     let count = member(state, host)?.disks.len();
     if count >= DISKS_PER_HOST_MAX
-        || state.hosts().map(|(_, host)| host.disks.len()).sum::<usize>() >= DISKS_MAX
+        || state.hosts.all().map(|(_, host)| host.disks.len()).sum::<usize>() >= DISKS_MAX
     {
         return Err(HostRefusal::TooMany("128 disks on a host, or 20,000 in all"));
     }
@@ -358,48 +369,51 @@ pub fn add_disk(state: &mut State, host: ServerId, name: &str) -> Result<ServerI
         while is_used(state, number) {
             number += 1;
         }
-        state.next_number.insert((), NextNumber { disk: number + 1, ..next });
+        state.hosts.next_number.insert((), NextNumber { disk: number + 1, ..next });
     }
-    state.hosts.change(&host, |record| record.disks.push((name.into(), ServerId(number))));
+    state.hosts.records.change(&host, |record| record.disks.push((name.into(), ServerId(number))));
     Ok(ServerId(number))
 }
 
 fn leave(state: &mut State, host: ServerId) -> Result<(), HostRefusal> {
-    let record = state.host(host).ok_or(HostRefusal::UnknownHost)?;
+    let record = state.hosts.get(host).ok_or(HostRefusal::UnknownHost)?;
     if record.stage != Stage::Member {
         return Ok(());
     }
-    if record.metadata && !state.member_hosts().any(|(number, other)| other.metadata && number != host) {
+    if record.metadata && !state.hosts.members().any(|(number, other)| other.metadata && number != host) {
         return Err(HostRefusal::LastMetadataHost);
     }
-    state.hosts.change(&host, |record| record.stage = Stage::Leaving);
+    state.hosts.records.change(&host, |record| record.stage = Stage::Leaving);
     Ok(())
 }
 
 fn remove(state: &mut State, host: ServerId) -> Result<(), HostRefusal> {
-    let record =
-        state.host(host).filter(|record| record.stage != Stage::Member).ok_or(HostRefusal::UnknownHost)?;
+    let record = state
+        .hosts
+        .get(host)
+        .filter(|record| record.stage != Stage::Member)
+        .ok_or(HostRefusal::UnknownHost)?;
     // One may have registered since the leader looked.
-    if record.chunk_servers().any(|server| state.chunk_server(server).is_some()) {
+    if record.chunk_servers().any(|server| state.disks.get(server).is_some()) {
         return Err(HostRefusal::HasChunkServers);
     }
     let principals: Vec<Principal> = record.principals(host).collect();
-    principals.into_iter().for_each(|principal| _ = state.revoked.insert(principal, RevokedPrincipal));
-    state.hosts.change(&host, |record| record.stage = Stage::Removed);
+    principals.into_iter().for_each(|principal| _ = state.hosts.revoked.insert(principal, RevokedPrincipal));
+    state.hosts.records.change(&host, |record| record.stage = Stage::Removed);
     Ok(())
 }
 
 fn revoke(state: &mut State, principal: &Principal) -> Result<(), HostRefusal> {
     // A future host must not get a revoked number. `after_new_group` skips all numbers of the lost history.
     let is_past = reserved_number(principal).is_some_and(|number| number < next_numbers(state).host);
-    if !(is_past && state.is_unlisted(principal)) {
+    if !(is_past && state.hosts.is_unlisted(principal)) {
         check_client(principal)?;
     }
-    let removed = state.hosts().filter(|(_, host)| host.stage == Stage::Removed);
+    let removed = state.hosts.all().filter(|(_, host)| host.stage == Stage::Removed);
     let of_removed: usize = removed.map(|(number, host)| host.principals(number).count()).sum();
-    if state.revoked().filter(|other| *other != principal).count() >= of_removed + REVOKED_CLIENTS_MAX {
+    if state.hosts.revoked().filter(|other| *other != principal).count() >= of_removed + REVOKED_CLIENTS_MAX {
         return Err(HostRefusal::TooMany("2,048 revoked names"));
     }
-    state.revoked.insert(principal.clone(), RevokedPrincipal);
+    state.hosts.revoked.insert(principal.clone(), RevokedPrincipal);
     Ok(())
 }

@@ -54,7 +54,7 @@ impl Cluster {
     }
 
     fn add(&mut self, name: &str, rack: &str) -> Result<u64, HostRefusal> {
-        let metadata = self.state.member_hosts().filter(|(_, host)| host.metadata).count() < 7;
+        let metadata = self.state.hosts.members().filter(|(_, host)| host.metadata).count() < 7;
         self.join(Grant::Hosts { metadata }, name, rack, None)
     }
 
@@ -72,7 +72,7 @@ fn hosts_and_disks_never_share_a_number() {
         [(2, "a"), (2, "b"), (201, "a"), (2, "a"), (201, "b")].map(|(host, name)| cluster.disk(host, name));
     assert_eq!(disks, [102, 1_001, 301, 102, 1_002].map(Ok));
     after_new_group(&mut cluster.state, 2_001);
-    assert_eq!(cluster.state.tokens.len(), 0);
+    assert_eq!(cluster.state.hosts.tokens.len(), 0);
     assert_eq!([cluster.add("new", "a"), cluster.disk(2, "c")], [Ok(2_001), Ok(2_102)]);
 }
 
@@ -95,10 +95,11 @@ fn only_the_token_decides_the_role_of_a_host() {
         let grant = Grant::Hosts { metadata: ![2, 8, 12].contains(&number) };
         cluster.join(grant, &format!("n{}", number - 1), &rack.to_string(), None).unwrap();
     }
-    let chunks_only = cluster.state.hosts().filter(|(_, host)| !host.metadata).map(|(number, _)| number.0);
+    let chunks_only =
+        cluster.state.hosts.all().filter(|(_, host)| !host.metadata).map(|(number, _)| number.0);
     assert_eq!(chunks_only.collect::<Vec<_>>(), [2, 8, 12]);
     assert_eq!(cluster.join(Grant::Replacement(ServerId(8)), "n7", "e", None), Ok(13));
-    assert!(!cluster.state.host(ServerId(13)).unwrap().metadata);
+    assert!(!cluster.state.hosts.get(ServerId(13)).unwrap().metadata);
 }
 
 #[test]
@@ -136,7 +137,7 @@ fn a_metadata_token_admits_up_to_32_metadata_servers() {
     cluster.apply(HostCommand::Leave { host: ServerId(2) }).unwrap();
     assert_eq!(cluster.apply(join(1, 35)), Ok(35));
     assert_eq!(
-        [33, 34, 35].map(|host| cluster.state.host(ServerId(host)).unwrap().metadata),
+        [33, 34, 35].map(|host| cluster.state.hosts.get(ServerId(host)).unwrap().metadata),
         [true, false, true]
     );
 }
@@ -176,7 +177,7 @@ fn a_failed_replacement_can_itself_be_replaced() {
         [1, 1, 2].map(|host| replace(&mut cluster, host)),
         [Ok(2), Err(HostRefusal::AlreadyReplaced), Ok(3)]
     );
-    let successors = cluster.state.hosts().map(|(_, host)| host.successor.map(|next| next.0));
+    let successors = cluster.state.hosts.all().map(|(_, host)| host.successor.map(|next| next.0));
     assert_eq!(successors.collect::<Vec<_>>(), [Some(3), Some(3), None]);
     assert_eq!(cluster.disk(1, "late"), Err(HostRefusal::HostGone));
 }
@@ -190,7 +191,7 @@ fn a_retry_gets_the_host_that_its_own_token_has_created() {
         .apply(HostCommand::CreateToken { hash, grant, uses: 1, lifetime: Duration::from_secs(1) })
         .unwrap();
     let host = Some(NewHost { name: "two".into(), rack: "a".into(), address: "a".into(), number: None });
-    let joiner = cluster.state.host(ServerId(1)).unwrap().joiner;
+    let joiner = cluster.state.hosts.get(ServerId(1)).unwrap().joiner;
     let command = HostCommand::UseToken { hash, joiner, host };
     assert_eq!([cluster.apply(command.clone()), cluster.apply(command.clone())], [Ok(2), Ok(2)]);
 
@@ -230,7 +231,7 @@ fn a_rotation_waits_for_a_leaving_host_and_ignores_late_commands() {
         sealed_master_key: "key".into(),
     };
     let mut cluster = Cluster::new();
-    cluster.state.authority.insert((), record("old"));
+    cluster.state.hosts.authority.insert((), record("old"));
     assert_eq!([cluster.add("one", "a"), cluster.add("two", "a")], [Ok(1), Ok(2)]);
     cluster.apply(HostCommand::Leave { host: ServerId(2) }).unwrap();
     assert_eq!(cluster.apply(begin(0, "new")), Err(HostRefusal::StillLeaving));
@@ -242,13 +243,13 @@ fn a_rotation_waits_for_a_leaving_host_and_ignores_late_commands() {
             cluster.apply(command).unwrap();
         }
         assert_eq!(
-            (cluster.state.rotation().steps, cluster.state.authority()),
+            (cluster.state.hosts.rotation().steps, cluster.state.hosts.authority()),
             (steps + 1, Some(&record("new")))
         );
     }
     cluster.apply(begin(4, "next")).unwrap();
     cluster.apply(HostCommand::ForceRotation { steps: 3 }).unwrap();
-    assert!(!cluster.state.rotation().is_forced);
+    assert!(!cluster.state.hosts.rotation().is_forced);
     assert_eq!(cluster.state.authorities().unwrap().dropped, "old");
 }
 
@@ -257,7 +258,7 @@ fn a_forced_rotation_still_needs_a_majority_of_the_voters() {
     use mooseng_core::{env::Address, id::ReplicaId, identity::Certificate, time::Instant};
     let (mut cluster, window) = (Cluster::new(), Duration::from_secs(30));
     let next = AuthorityRecord { certificate: Certificate("ca".into()), sealed_key: "key".into() };
-    cluster.state.authority.insert((), next.clone());
+    cluster.state.hosts.authority.insert((), next.clone());
     let voters = ["one", "two", "three"].map(|name| cluster.add(name, "a").unwrap());
     let members = mooseng_meta_raft::Members::genesis(
         &voters.map(|one| (ReplicaId(one), ServerId(one), Address::new("a"))),
@@ -294,7 +295,7 @@ fn tokens_and_credentials_are_listed_while_they_are_valid() {
 
     let certificate = mooseng_core::identity::Certificate("CA".into());
     let next = AuthorityRecord { certificate, sealed_key: "key".into() };
-    cluster.state.found_authority(next.clone());
+    cluster.state.hosts.found_authority(next.clone());
     cluster.apply(HostCommand::BeginRotation { steps: 0, next, sealed_master_key: "key".into() }).unwrap();
     let listed = |cluster: &Cluster, now| {
         Vec::from_iter(cluster.state.valid_credentials(WallTime(now)).into_iter().map(|one| one.principal))
@@ -340,7 +341,7 @@ fn a_broker_admits_only_its_own_users_and_displaces_only_its_own_tokens() {
     create(0, Grant::Hosts { metadata: true });
     (1..1_100).for_each(|number| create(number, brokered(&format!("reader/u{number}.sso"))));
     create(1_100, Grant::Hosts { metadata: true });
-    assert_eq!(cluster.state.tokens.len(), 2 + 256);
+    assert_eq!(cluster.state.hosts.tokens.len(), 2 + 256);
     cluster.apply(HostCommand::Revoke { principal: broker.clone() }).unwrap();
     assert_eq!(cluster.state.valid_tokens(WallTime(0)).len(), 2);
 }

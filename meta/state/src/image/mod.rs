@@ -93,12 +93,17 @@ pub struct ImageChunks {
 type TableWriter = Box<dyn FnMut(&State, &mut Vec<u8>, usize) -> bool + Send + Sync>;
 
 impl TableVisitor for BTreeMap<u8, TableWriter> {
-    fn visit<T: Table>(&mut self, table: fn(&State) -> &T) {
+    fn visit<S: 'static, T: Table>(&mut self, subject: fn(&State) -> &S, table: fn(&S) -> &T) {
         let mut last = None;
         self.insert(
             T::Record::TABLE,
             Box::new(move |state, out, max| {
-                put_after::<T::Record>(table(state).records(Option::clone(&last)), &mut last, out, max)
+                put_after::<T::Record>(
+                    table(subject(state)).records(Option::clone(&last)),
+                    &mut last,
+                    out,
+                    max,
+                )
             }),
         );
     }

@@ -66,7 +66,8 @@ impl Restorer {
             return refuse("the state hash does not match the trailer");
         }
         state.check_staged().map_err(ImageError)?;
-        assert_eq!(state.sessions.len(), state.nonces.len(), "every session must have a nonce entry");
+        state.sessions.rebuild_indexes().map_err(|field| ImageError(format!("invalid {field}")))?;
+        state.data.rebuild_pending_index();
         state.rebuild_derived();
         Ok(state)
     }
@@ -110,26 +111,6 @@ impl Restorer {
             return Ok(());
         };
         match table {
-            Pending::TABLE => {
-                let (slice, pending) = Pending::take(reader)?;
-                let key = (pending.session, slice);
-                state.pending_of.insert(key, ());
-                unique(state.pending.insert(slice, pending).is_none())
-            }
-            CachingSession::TABLE => {
-                let (id, caches) = CachingSession::take(reader)?;
-                if state.sessions.get(&id).is_none() {
-                    return Err("caching session (unknown id)");
-                }
-                unique(state.caching.insert(id, caches).is_none())
-            }
-            SessionRecord::TABLE => {
-                let (id, session) = SessionRecord::take(reader)?;
-                if state.nonces.insert(session.nonce, id).is_some() {
-                    return Err("session (duplicate nonce)");
-                }
-                unique(state.sessions.insert(id, session).is_none())
-            }
             STAGED => Arc::make_mut(&mut state.staged).apply(&RecordEdit::read(reader)?),
             TRAILER => {
                 self.hash = Some(reader.u128("hash")?);

@@ -71,7 +71,7 @@ fn populated(files: u64) -> State {
         apply(&mut state, index, &command);
     }
     assert_eq!(check(&state), Ok(()));
-    assert!(files < 50 || state.orphans_from(None).next().is_some(), "expected an orphan");
+    assert!(files < 50 || state.namespace.orphans_from(None).next().is_some(), "expected an orphan");
     state
 }
 
@@ -150,7 +150,11 @@ fn data(seed: u64) -> Vec<CommandKind> {
 fn an_image_round_trips() {
     for files in [0, 1, 200, 3_000] {
         let state = populated(files);
-        assert!(state.extents().count() > 5 && state.garbage().count() > 0 && state.pending().count() == 8);
+        assert!(
+            state.extents().count() > 5
+                && state.data.garbage().count() > 0
+                && state.data.pending().count() == 8
+        );
         for chunk_bytes in [CHUNK_BYTES_MIN, 5_000, 1 << 20] {
             let chunks: Vec<Bytes> = ImageChunks::new(state.clone(), chunk_bytes).collect();
             let bytes_max = chunk_bytes.max(HEADER_BYTES + RECORD_BYTES_MAX);
@@ -163,7 +167,7 @@ fn an_image_round_trips() {
             let restored = restore(chunks).unwrap();
             assert_eq!(restored.hash(), state.hash());
             assert_eq!(check(&restored), Ok(()));
-            assert_eq!(restored.usage(), state.usage());
+            assert_eq!(restored.data.usage(), state.data.usage());
             assert_eq!(restored.config(), state.config());
             assert!(ImageChunks::new(restored, 5_000).eq(ImageChunks::new(state.clone(), 5_000)));
         }

@@ -2,7 +2,7 @@
 
 use super::{KeyCounters, KeyRecord, SealedKey};
 use crate::command::Reply;
-use crate::{State, fields};
+use crate::{Hosts, Keys, State, fields};
 use mooseng_core::id::GroupId;
 use mooseng_core::key::{KeyName, KeyVersion};
 use mooseng_core::namespace::Refusal;
@@ -37,62 +37,19 @@ fields!(enum KeyCommand {
     6 => Copy { changes, records },
 });
 
-impl State {
-    /// Outside `apply`, only the founder of a cluster may call this.
-    pub fn apply_keys(&mut self, time: WallTime, command: &KeyCommand) -> Reply {
-        match command {
-            KeyCommand::Require { changes } => {
-                self.require_key_changes(*changes);
-                return Reply::Done;
-            }
-            KeyCommand::Copy { changes, records } => {
-                if self.group() != GroupId::ROOT && *changes >= self.key_changes() {
-                    self.update_key_copies(records);
-                }
-                return Reply::Done;
-            }
-            KeyCommand::Add { name, previous, secret } => {
-                let record = KeyRecord {
-                    name: name.clone(),
-                    created: time,
-                    is_replaced: false,
-                    is_pending: true,
-                    secret: secret.clone(),
-                };
-                if let Err(refusal) = self.add_key_version(record, *previous) {
-                    return Reply::Refused(refusal);
-                }
-            }
-            KeyCommand::Activate { version, rewrites } => {
-                let record = self.key_versions.change(version, |record| record.is_pending = false);
-                let Some(name) = record.map(|record| record.name.clone()) else {
-                    return Reply::Refused(Refusal::Conflict);
-                };
-                if *rewrites {
-                    self.mark_replaced(&name, *version);
-                }
-            }
-            KeyCommand::Reseal(secrets) => self.reseal_keys(secrets),
-            KeyCommand::Destroy { versions, changes } => {
-                if *changes != self.key_changes() {
-                    return Reply::Refused(Refusal::Conflict);
-                }
-                for version in versions {
-                    self.key_versions.remove(version);
-                }
-            }
-        }
-        self.note_key_change();
-        Reply::Done
-    }
-
+impl Keys {
     pub(super) fn require_key_changes(&mut self, changes: u64) {
         if changes > self.key_changes() {
             self.key_counters.insert((), KeyCounters { changes, ..self.counters_of_keys() });
         }
     }
 
-    fn add_key_version(&mut self, record: KeyRecord, previous: Option<KeyVersion>) -> Result<(), Refusal> {
+    fn add_key_version(
+        &mut self,
+        hosts: &Hosts,
+        record: KeyRecord,
+        previous: Option<KeyVersion>,
+    ) -> Result<(), Refusal> {
         if self.key_after(&record.name, previous).is_some() {
             return Ok(());
         }
@@ -100,7 +57,7 @@ impl State {
             return Err(Refusal::NotFound);
         }
         // A rotation of the CA has begun since the leader sealed it.
-        if record.secret.master != self.master_key_number() {
+        if record.secret.master != hosts.master_key_number() {
             return Err(Refusal::Conflict);
         }
         let counters = self.counters_of_keys();
@@ -123,8 +80,8 @@ impl State {
         }
     }
 
-    fn reseal_keys(&mut self, secrets: &BTreeMap<KeyVersion, SealedKey>) {
-        let master = self.master_key_number();
+    fn reseal_keys(&mut self, hosts: &Hosts, secrets: &BTreeMap<KeyVersion, SealedKey>) {
+        let master = hosts.master_key_number();
         for (version, secret) in secrets.iter().filter(|(_, secret)| secret.master == master) {
             let record = self.key_versions.change(version, |record| record.secret = secret.clone());
             // The old master key may be in other hands, so the next version must have a new secret.
@@ -141,5 +98,55 @@ impl State {
                 None => self.key_versions.remove(version),
             };
         }
+    }
+}
+
+impl State {
+    /// Outside `apply`, only the founder of a cluster may call this.
+    pub fn apply_keys(&mut self, time: WallTime, command: &KeyCommand) -> Reply {
+        match command {
+            KeyCommand::Require { changes } => {
+                self.keys.require_key_changes(*changes);
+                return Reply::Done;
+            }
+            KeyCommand::Copy { changes, records } => {
+                if self.layout.group() != GroupId::ROOT && *changes >= self.keys.key_changes() {
+                    self.keys.update_key_copies(records);
+                }
+                return Reply::Done;
+            }
+            KeyCommand::Add { name, previous, secret } => {
+                let record = KeyRecord {
+                    name: name.clone(),
+                    created: time,
+                    is_replaced: false,
+                    is_pending: true,
+                    secret: secret.clone(),
+                };
+                if let Err(refusal) = self.keys.add_key_version(&self.hosts, record, *previous) {
+                    return Reply::Refused(refusal);
+                }
+            }
+            KeyCommand::Activate { version, rewrites } => {
+                let record = self.keys.key_versions.change(version, |record| record.is_pending = false);
+                let Some(name) = record.map(|record| record.name.clone()) else {
+                    return Reply::Refused(Refusal::Conflict);
+                };
+                if *rewrites {
+                    self.keys.mark_replaced(&name, *version);
+                }
+            }
+            KeyCommand::Reseal(secrets) => self.keys.reseal_keys(&self.hosts, secrets),
+            KeyCommand::Destroy { versions, changes } => {
+                if *changes != self.keys.key_changes() {
+                    return Reply::Refused(Refusal::Conflict);
+                }
+                for version in versions {
+                    self.keys.key_versions.remove(version);
+                }
+            }
+        }
+        self.keys.note_key_change();
+        Reply::Done
     }
 }

@@ -16,22 +16,22 @@ impl ClassKeys {
     /// these keys are too old for that.
     pub fn updates_for(&self, state: &State, required: u64) -> Option<Vec<KeyCommand>> {
         let changes = self.changes();
-        if changes < required.max(state.key_changes()) {
-            return (state.key_changes() >= required).then(Vec::new);
+        if changes < required.max(state.keys.key_changes()) {
+            return (state.keys.key_changes() >= required).then(Vec::new);
         }
         let mut commands = Vec::new();
         for batch in self.differences(state).chunks(COPIED_MAX) {
             commands.push(KeyCommand::Copy { changes, records: batch.iter().cloned().collect() });
         }
         // Last, because it confirms that the copy is complete.
-        if state.key_changes() < required {
+        if state.keys.key_changes() < required {
             commands.push(KeyCommand::Require { changes: required });
         }
         Some(commands)
     }
 
     fn differences(&self, state: &State) -> Vec<(KeyVersion, Option<KeyRecord>)> {
-        let own = &state.key_versions;
+        let own = &state.keys.key_versions;
         if own.sum() == self.versions.sum() {
             return Vec::new();
         }
@@ -45,8 +45,8 @@ impl ClassKeys {
 impl State {
     /// Gives the first state of another group the keys of the root group.
     pub fn inherit_keys(&mut self, root: &State) {
-        self.key_versions = root.key_versions.clone();
-        self.require_key_changes(root.key_changes());
+        self.keys.key_versions = root.keys.key_versions.clone();
+        self.keys.require_key_changes(root.keys.key_changes());
     }
 }
 
@@ -57,8 +57,8 @@ impl SurvivingKeys {
     pub(crate) fn of<'a>(copies: impl IntoIterator<Item = &'a State>) -> Self {
         let mut copies = Vec::from_iter(copies);
         // The newest record of a version replaces the others.
-        copies.sort_by_key(|state| (state.generation(), state.key_changes()));
-        let records = copies.iter().flat_map(|state| state.key_versions.iter());
+        copies.sort_by_key(|state| (state.backups.generation(), state.keys.key_changes()));
+        let records = copies.iter().flat_map(|state| state.keys.key_versions.iter());
         Self(records.map(|(version, record)| (*version, record.clone())).collect())
     }
 
@@ -71,22 +71,24 @@ impl SurvivingKeys {
         let Some((root, others)) = states.split_first_mut() else { return 0 };
         // A version that no copy has counts as destroyed. So its readers do not wait, and no key gets its number.
         let known = used.iter().chain(self.0.keys()).map(|version| version.to_raw());
-        let last_version = known.fold(root.counters_of_keys().last_version, u32::max);
+        let last_version = known.fold(root.keys.counters_of_keys().last_version, u32::max);
         let mut of_other_masters = 0;
         for version in used {
-            if root.key_versions.get(&version).is_none()
+            if root.keys.key_versions.get(&version).is_none()
                 && let Some(record) = self.0.remove(&version)
             {
-                of_other_masters += u64::from(record.secret.master != root.master_key_number());
-                root.key_versions.insert(version, record);
+                of_other_masters += u64::from(record.secret.master != root.hosts.master_key_number());
+                root.keys.key_versions.insert(version, record);
             }
         }
         // A copy may be from just before the activation.
-        for (version, _) in root.key_versions.clone().iter() {
-            root.key_versions.change(version, |record| record.is_pending = false);
+        for (version, _) in root.keys.key_versions.clone().iter() {
+            root.keys.key_versions.change(version, |record| record.is_pending = false);
         }
         if last_version > 0 {
-            root.key_counters.insert((), KeyCounters { changes: root.key_changes() + 1, last_version });
+            root.keys
+                .key_counters
+                .insert((), KeyCounters { changes: root.keys.key_changes() + 1, last_version });
         }
         others.iter_mut().for_each(|state| state.inherit_keys(root));
         of_other_masters

@@ -67,7 +67,7 @@ impl Keyring {
 
     /// Wraps the slice keys and seals the inline bytes of a client's command for the group with this `state`.
     pub fn seal(&self, tool: &dyn Authority, state: &State, kind: &mut CommandKind) -> Result<(), KeyError> {
-        if self.keys.changes() < state.key_changes() {
+        if self.keys.changes() < state.keys.key_changes() {
             return Err(KeyError::Lagging);
         }
         if let CommandKind::Mutate { op: Op::Batch(batch), .. } = kind {
@@ -124,7 +124,8 @@ impl Keyring {
                     append.slices.iter_mut().try_for_each(|info| self.seal_slice(tool, info))?;
                 }
                 LocalAction::Append(append) => {
-                    let record = state.inodes.get(parents.get(&append.inode).unwrap_or(&append.inode));
+                    let record =
+                        state.namespace.inodes().get(parents.get(&append.inode).unwrap_or(&append.inode));
                     let class = record.map_or_else(FileClass::default, |record| record.class());
                     let Some(version) = self.keys.current(class) else { continue };
                     let (sealed, wrapped) = self.secret(version)?.seal_inline(tool, &append.bytes);
@@ -221,11 +222,11 @@ fn seal_key(
     stored: &[MasterKey],
     secret: &ClassKey,
 ) -> Result<SealedKey, IdentityError> {
-    let sealed_master_key = root.rotation().sealed_master_key;
+    let sealed_master_key = root.hosts.rotation().sealed_master_key;
     let next = stored.iter().find_map(|master| open_key(tool, master, &sealed_master_key)).map(MasterKey);
-    let first_key = root.key_versions.first().map(|(_, record)| &record.secret.bytes);
-    let known = root.authority().map(|authority| &authority.sealed_key).or(first_key);
+    let first_key = root.keys.key_versions.first().map(|(_, record)| &record.secret.bytes);
+    let known = root.hosts.authority().map(|authority| &authority.sealed_key).or(first_key);
     let current = stored.iter().find(|master| known.is_none_or(|sealed| tool.open(master, sealed).is_ok()));
     let master = next.as_ref().or(current).ok_or_else(wrong_master_key)?;
-    Ok(SealedKey { master: root.master_key_number(), bytes: tool.seal(master, &secret.0)? })
+    Ok(SealedKey { master: root.hosts.master_key_number(), bytes: tool.seal(master, &secret.0)? })
 }

@@ -18,12 +18,24 @@ pub use keyring::{KeyError, Keyring};
 pub use usage::KeyUses;
 
 use crate::store::field::keyed_records;
+use crate::store::subject::subject;
 use crate::{State, StateTable, fields};
 use bytes::Bytes;
 use mooseng_core::class::FileClass;
 use mooseng_core::key::{KeyName, KeyVersion};
 use mooseng_core::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
+
+subject! {
+    /// The keys of file data.
+    pub struct Keys {
+        tables {
+            key_versions: StateTable<crate::keys::KeyRecord> => pub(crate) key_versions,
+            /// One record, once the cluster has had a key.
+            key_counters: StateTable<crate::keys::KeyCounters>,
+        }
+    }
+}
 
 /// One version of a key. Its destruction removes the record.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -143,27 +155,7 @@ impl ClassKeys {
     }
 }
 
-impl State {
-    pub fn class_keys(&self) -> ClassKeys {
-        let mut newest = BTreeMap::new();
-        for (version, record) in self.key_versions.iter().filter(|(_, record)| !record.is_pending) {
-            newest.insert(record.name.clone(), *version);
-        }
-        let mut classes = BTreeMap::new();
-        for (id, definition) in &self.classes().0 {
-            let version = definition.key.as_ref().and_then(|name| newest.get(name)).copied();
-            classes.insert(FileClass::Named(*id), version);
-        }
-        ClassKeys {
-            counters: self.counters_of_keys(),
-            versions: self.key_versions.clone(),
-            default: newest.get(&KeyName::default()).copied(),
-            newest,
-            classes,
-            sealed_master_key: self.rotation().sealed_master_key,
-        }
-    }
-
+impl Keys {
     /// The newest version of a key. `None` names the key `default`.
     pub fn current_key(&self, name: Option<&KeyName>) -> Option<KeyVersion> {
         self.versions_of(name.map_or(KeyName::DEFAULT, KeyName::as_str)).max()
@@ -199,14 +191,36 @@ impl State {
         self.key_counters.change(&(), |counters| counters.changes += 1);
     }
 
-    /// The versions that a rotation of the CA has not sealed under its master key yet.
-    pub fn keys_to_reseal(&self) -> impl Iterator<Item = KeyVersion> + '_ {
-        let master = self.master_key_number();
-        let old = self.key_versions.iter().filter(move |(_, record)| record.secret.master != master);
-        old.map(|(version, _)| *version)
-    }
-
     fn counters_of_keys(&self) -> KeyCounters {
         self.key_counters.get(&()).copied().unwrap_or_default()
+    }
+}
+
+impl State {
+    pub fn class_keys(&self) -> ClassKeys {
+        let mut newest = BTreeMap::new();
+        for (version, record) in self.keys.key_versions.iter().filter(|(_, record)| !record.is_pending) {
+            newest.insert(record.name.clone(), *version);
+        }
+        let mut classes = BTreeMap::new();
+        for (id, definition) in &self.classes.all().0 {
+            let version = definition.key.as_ref().and_then(|name| newest.get(name)).copied();
+            classes.insert(FileClass::Named(*id), version);
+        }
+        ClassKeys {
+            counters: self.keys.counters_of_keys(),
+            versions: self.keys.key_versions.clone(),
+            default: newest.get(&KeyName::default()).copied(),
+            newest,
+            classes,
+            sealed_master_key: self.hosts.rotation().sealed_master_key,
+        }
+    }
+
+    /// The versions that a rotation of the CA has not sealed under its master key yet.
+    pub fn keys_to_reseal(&self) -> impl Iterator<Item = KeyVersion> + '_ {
+        let master = self.hosts.master_key_number();
+        let old = self.keys.key_versions.iter().filter(move |(_, record)| record.secret.master != master);
+        old.map(|(version, _)| *version)
     }
 }

@@ -24,7 +24,7 @@ const TEXT: &[u8] = b"a secret text";
 
 fn draw(state: &State, key: &str) -> CommandKind {
     let key: KeyName = key.parse().unwrap();
-    let previous = state.current_key(Some(&key));
+    let previous = state.keys.current_key(Some(&key));
     CommandKind::Keys(KeyCommand::draw(state, &TOOL, &OLD, key, previous).unwrap())
 }
 
@@ -35,7 +35,7 @@ fn begin(state: &mut State, key: &str) -> KeyVersion {
     for command in [draw(state, key), draw(state, key)] {
         assert_eq!(apply_next(state, command), Reply::Done);
     }
-    state.key_after(&name, state.current_key(Some(&name))).unwrap()
+    state.keys.key_after(&name, state.keys.current_key(Some(&name))).unwrap()
 }
 
 fn add(state: &mut State, key: &str, rewrites: bool) -> KeyVersion {
@@ -44,7 +44,7 @@ fn add(state: &mut State, key: &str, rewrites: bool) -> KeyVersion {
     for command in [CommandKind::Keys(KeyCommand::Activate { version, rewrites }), late] {
         assert_eq!(apply_next(state, command), Reply::Done);
     }
-    assert_eq!(state.current_key(Some(&key.parse().unwrap())), Some(version));
+    assert_eq!(state.keys.current_key(Some(&key.parse().unwrap())), Some(version));
     version
 }
 
@@ -53,7 +53,7 @@ fn define(state: &mut State, key: Option<&str>) -> FileClass {
     let key = key.map(|key| key.parse().unwrap());
     let definition = ClassDefinition { name: "shop".into(), stages, since: Since::Write, key };
     assert_eq!(state.apply_classes(&crate::classes::ClassCommand::Define(definition)), Reply::Done);
-    state.classes().parse("shop").unwrap()
+    state.classes.all().parse("shop").unwrap()
 }
 
 fn keyring(state: &State) -> Keyring {
@@ -98,7 +98,8 @@ fn seal_and_apply(state: &mut State, mut kind: CommandKind) {
 
 /// The slices of a file, as a mount gets them.
 fn opened(state: &State, keyring: &Keyring, inode: InodeId) -> Result<Vec<SliceInfo>, KeyError> {
-    let slices = state.extents_in(inode, 0, u64::MAX).filter_map(|extent| state.resolve_slice(extent.slice));
+    let slices =
+        state.extents_in(inode, 0, u64::MAX).filter_map(|extent| state.data.resolve_slice(extent.slice));
     slices.map(|mut info| keyring.open_slice(&TOOL, &mut info).map(|()| info)).collect()
 }
 
@@ -166,7 +167,7 @@ fn a_version_for_new_data_is_never_destroyed_and_an_erased_one_opens_nothing() {
     };
     let destroy = |changes| CommandKind::Keys(KeyCommand::Destroy { versions: [first].into(), changes });
     assert!(may_destroy(&state, &[first]));
-    let checked = state.key_changes();
+    let checked = state.keys.key_changes();
     let class = define(&mut state, Some("acme"));
     assert_eq!(apply_next(&mut state, destroy(checked)), Reply::Refused(Refusal::Conflict));
     assert!(!may_destroy(&state, &[first]));
@@ -177,7 +178,7 @@ fn a_version_for_new_data_is_never_destroyed_and_an_erased_one_opens_nothing() {
     assert!(may_destroy(&state, &[first]) && !may_destroy(&state, &[first, second]));
     define(&mut state, None);
     assert!(may_destroy(&state, &[first, second]) && !may_destroy(&state, &[second]));
-    let checked = state.key_changes();
+    let checked = state.keys.key_changes();
     assert_eq!(apply_next(&mut state, destroy(checked)), Reply::Done);
     let slices = opened(&state, &keyring(&state), file).unwrap();
     assert_eq!(slices.iter().filter_map(|info| info.key?.wrapped()).count(), 2);
@@ -213,14 +214,14 @@ fn a_rotation_of_the_ca_waits_until_the_new_master_key_opens_all_keys() {
         sealed_key: TOOL.seal(master, b"its key").unwrap(),
     };
     let advance = |state: &mut State| {
-        let steps = state.rotation().steps;
+        let steps = state.hosts.rotation().steps;
         apply_next(state, CommandKind::Hosts(HostCommand::AdvanceRotation { steps }));
-        state.rotation_stage()
+        state.hosts.rotation_stage()
     };
     let locked =
         |state: &State| [OLD, NEW].map(|stored| Keyring::new(state.class_keys(), &TOOL, &stored).locked());
     let (mut state, file) = with_file();
-    state.found_authority(authority(&OLD[0]));
+    state.hosts.found_authority(authority(&OLD[0]));
     assert!(KeyCommand::draw(&state, &TOOL, &NEW, KeyName::default(), None).is_err());
     add(&mut state, "default", false);
     let (kind, _) = commit(&mut state, file, FileClass::default());
@@ -244,10 +245,10 @@ fn a_rotation_of_the_ca_waits_until_the_new_master_key_opens_all_keys() {
 }
 
 fn follow(state: &mut State, root: &State) {
-    for command in root.class_keys().updates_for(state, root.key_changes()).unwrap() {
+    for command in root.class_keys().updates_for(state, root.keys.key_changes()).unwrap() {
         assert_eq!(apply_next(state, CommandKind::Keys(command)), Reply::Done);
     }
-    assert_eq!(root.class_keys().updates_for(state, root.key_changes()), Some(Vec::new()));
+    assert_eq!(root.class_keys().updates_for(state, root.keys.key_changes()), Some(Vec::new()));
 }
 
 #[test]
@@ -256,19 +257,19 @@ fn each_group_copies_a_version_before_data_get_it_and_drops_it_when_it_is_destro
         [1, 2].map(|group| State::of_group(StateConfig::default(), GroupId(group), 2));
     let lagging = root.class_keys();
     let version = begin(&mut root, "acme");
-    assert_eq!(root.current_key(Some(&"acme".parse().unwrap())), None);
-    assert_eq!(lagging.updates_for(&other, root.key_changes()), None);
-    let late = root.class_keys().updates_for(&other, root.key_changes()).unwrap();
+    assert_eq!(root.keys.current_key(Some(&"acme".parse().unwrap())), None);
+    assert_eq!(lagging.updates_for(&other, root.keys.key_changes()), None);
+    let late = root.class_keys().updates_for(&other, root.keys.key_changes()).unwrap();
     follow(&mut other, &root);
-    assert!(restore(image(&other)).unwrap().key_versions.get(&version).is_some());
+    assert!(restore(image(&other)).unwrap().keys.key_versions.get(&version).is_some());
 
-    let changes = root.key_changes();
+    let changes = root.keys.key_changes();
     apply_next(&mut root, CommandKind::Keys(KeyCommand::Destroy { versions: [version].into(), changes }));
     follow(&mut other, &root);
     for command in late {
         apply_next(&mut other, CommandKind::Keys(command));
     }
-    assert!(other.key_versions.is_empty());
+    assert!(other.keys.key_versions.is_empty());
 }
 
 /// A file with data of one version, and a root group from before that version.
@@ -284,11 +285,11 @@ fn with_older_root() -> ([State; 2], InodeId, KeyVersion) {
 fn a_recovery_takes_a_needed_version_from_another_group() {
     let (states, file, version) = with_older_root();
     let mut pending = states[0].clone();
-    pending.key_versions = states[1].key_versions.clone();
-    pending.key_versions.change(&version, |record| record.is_pending = true);
+    pending.keys.key_versions = states[1].keys.key_versions.clone();
+    pending.keys.key_versions.change(&version, |record| record.is_pending = true);
     for mut states in [[pending, states[1].clone()], states] {
         assert_eq!(SurvivingKeys::of(&states).unite(&mut states), 0);
-        assert_eq!(states[0].current_key(None), Some(version));
+        assert_eq!(states[0].keys.current_key(None), Some(version));
         assert_eq!(opened(&states[1], &keyring(&states[0]), file).unwrap()[0].inline, TEXT);
     }
 }

@@ -16,7 +16,7 @@ impl State {
         let mut include = |version: Option<KeyVersion>, used: KeyUse| {
             uses.entry(version.map_or(0, KeyVersion::to_raw)).or_default().include(used);
         };
-        for (format, total) in self.format_totals() {
+        for (format, total) in self.data.format_totals() {
             let slices = total.slices + total.inline + total.held;
             include(format.key, KeyUse { slices, bytes: total.plain, held_slices: total.held });
         }

@@ -4,12 +4,22 @@
 pub(crate) mod records;
 
 use crate::apply::ApplyContext;
-use crate::{State, data};
+use crate::store::subject::subject;
+use crate::{LockTable, State, data};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
     Answer, FILE_LOCKS_MAX, FileLock, LockOwner, LockRange, Outcome, Refusal, SESSION_LOCKS_MAX,
 };
 use mooseng_core::{limit, plant, probe, share};
+
+subject! {
+    /// The locks of `flock` and `fcntl`.
+    pub struct Locks {
+        slot_tables {
+            table: LockTable => pub table,
+        }
+    }
+}
 
 /// Max locks of all mounts in one file, and in one group.
 const SHARED_FILE_LOCKS_MAX: usize = 2 * FILE_LOCKS_MAX;
@@ -20,13 +30,13 @@ const GROUP_LOCKS_MAX: usize = 16 * SESSION_LOCKS_MAX;
 /// Refusals, in order: not a regular file, conflicting lock, too many locks.
 pub(super) fn lock(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, lock: &FileLock) -> Outcome {
     let attr = data::check_file(state, inode)?;
-    if state.conflicting_lock(inode, ctx.session, lock).is_some() {
+    if state.locks.conflicting_lock(inode, ctx.session, lock).is_some() {
         probe!("a lock is held by another owner");
         plant!("lock-granted-twice", return Err(Refusal::Locked), ());
     }
-    let change = state.lock_change(inode, ctx.session, lock.owner, (lock.held.range, Some(lock.held)));
+    let change = state.locks.lock_change(inode, ctx.session, lock.owner, (lock.held.range, Some(lock.held)));
     check_limits(state, ctx, inode, change.growth())?;
-    state.change_locks(inode, ctx.session, lock.owner, &change);
+    state.locks.change(inode, ctx.session, lock.owner, &change);
     Ok(Answer::Attr(attr))
 }
 
@@ -40,9 +50,9 @@ pub(super) fn unlock(
     range: LockRange,
 ) -> Outcome {
     data::check_file(state, inode)?;
-    let change = state.lock_change(inode, ctx.session, owner, (range, None));
+    let change = state.locks.lock_change(inode, ctx.session, owner, (range, None));
     check_limits(state, ctx, inode, change.growth())?;
-    state.change_locks(inode, ctx.session, owner, &change);
+    state.locks.change(inode, ctx.session, owner, &change);
     Ok(Answer::Done)
 }
 
@@ -50,11 +60,12 @@ fn check_limits(state: &State, ctx: &ApplyContext<'_>, inode: InodeId, growth: u
     if growth == 0 {
         return Ok(());
     }
-    let of_file = || state.locks.of_file(inode).map(|(session, _)| session);
-    let of_holder = || state.holder_of(ctx.session).iter().map(|session| state.locks.count(*session)).sum();
-    let fits = state.locks.count(ctx.session) + growth <= SESSION_LOCKS_MAX
+    let of_file = || state.locks.table.of_file(inode).map(|(session, _)| session);
+    let of_holder =
+        || state.holder_of(ctx.session).iter().map(|session| state.locks.table.count(*session)).sum();
+    let fits = state.locks.table.count(ctx.session) + growth <= SESSION_LOCKS_MAX
         && state.has_share(ctx.session, of_file().count(), limit!(SHARED_FILE_LOCKS_MAX, 90), of_file())
-        && share::admits(state.locks.table().len(), GROUP_LOCKS_MAX, of_holder);
+        && share::admits(state.locks.table.table().len(), GROUP_LOCKS_MAX, of_holder);
     if !fits {
         probe!("too many locks");
         return Err(Refusal::TooManyLocks);

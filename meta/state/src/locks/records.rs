@@ -1,10 +1,10 @@
 //! File locks: one record per locked range, sorted by inode and owner. `apply` decides which locks are
 //! granted; this module stores them and counts them per session.
 
-use crate::fields;
 use crate::store::by_slot::{BySlot, Partitioned};
 use crate::store::field::keyed_records;
 use crate::store::tree::Tree;
+use crate::{Locks, fields};
 use crate::{State, StateTable};
 use mooseng_core::id::{InodeId, SessionId, Slot};
 use mooseng_core::namespace::{FileLock, HeldRange, LockKind, LockOwner, LockRange, set_range};
@@ -203,7 +203,7 @@ impl HeldRangeChange {
     }
 }
 
-impl State {
+impl Locks {
     /// The conflicting lock with the lowest range.
     pub fn conflicting_lock(
         &self,
@@ -223,7 +223,7 @@ impl State {
         lock: FileLock,
     ) -> impl Iterator<Item = (SessionId, FileLock)> + '_ {
         let is_own = move |of: SessionId, other: &FileLock| other.owner == lock.owner && of == session;
-        self.locks.of_file(inode).filter(move |(of, other)| !is_own(*of, other) && lock.conflicts(other))
+        self.table.of_file(inode).filter(move |(of, other)| !is_own(*of, other) && lock.conflicts(other))
     }
 
     /// Computes the effect of locking or unlocking a range, without applying it.
@@ -234,35 +234,39 @@ impl State {
         owner: LockOwner,
         (range, to): (LockRange, Option<HeldRange>),
     ) -> HeldRangeChange {
-        let held = self.locks.of_owner(inode, session, owner);
+        let held = self.table.of_owner(inode, session, owner);
         let before: Vec<HeldRange> = held.filter(|held| held.range.touches(range)).collect();
         let after = set_range(&before, range, to);
         HeldRangeChange { before, after }
     }
 
-    pub(crate) fn change_locks(
+    pub(crate) fn change(
         &mut self,
         inode: InodeId,
         session: SessionId,
         owner: LockOwner,
         change: &HeldRangeChange,
     ) {
-        self.locks.replace(inode, session, owner, change);
+        self.table.replace(inode, session, owner, change);
     }
 
     /// Releases everything that a session has locked.
-    pub(crate) fn release_locks(&mut self, session: SessionId) {
-        self.locks.remove_of_session(session);
+    pub(crate) fn release(&mut self, session: SessionId) {
+        self.table.remove_of_session(session);
     }
 
     /// Releases every lock of a file.
-    pub(crate) fn forget_locks(&mut self, inode: InodeId) {
-        self.locks.remove_of_file(inode);
+    pub(crate) fn forget(&mut self, inode: InodeId) {
+        self.table.remove_of_file(inode);
     }
 
     /// Every lock: the inode, the session, the lock.
-    pub fn locks(&self) -> impl Iterator<Item = (InodeId, SessionId, FileLock)> + '_ {
-        self.locks.table.iter().map(|(key, lock)| (key.inode, key.session, file_lock(key, lock)))
+    pub fn all(&self) -> impl Iterator<Item = (InodeId, SessionId, FileLock)> + '_ {
+        self.table.table.iter().map(|(key, lock)| (key.inode, key.session, file_lock(key, lock)))
+    }
+
+    pub(crate) fn remove(&mut self, key: &LockKey) {
+        self.table.remove(key);
     }
 }
 

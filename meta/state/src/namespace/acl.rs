@@ -1,7 +1,7 @@
 //! ACLs: one record for each. An inode without any has no record, and is never looked up here.
 
 use crate::store::field::keyed_records;
-use crate::{Inode, State};
+use crate::{Inode, Namespace, State};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::permission::WithAcl;
 use mooseng_core::namespace::{Acl, AclKind, AclSummary, FileKind, Refusal};
@@ -32,7 +32,7 @@ impl<'a> From<InodeWithAcl<'a>> for WithAcl<'a> {
     }
 }
 
-impl State {
+impl Namespace {
     pub(crate) fn inode_with_acl(&self, id: InodeId) -> Result<InodeWithAcl<'_>, Refusal> {
         let inode = self.inodes.get(&id).ok_or(Refusal::Stale)?;
         Ok(InodeWithAcl { inode, acl: self.stored_acl(id, inode, AclKind::Access) })

@@ -11,7 +11,7 @@ use mooseng_core::probe;
 /// Sets attributes. Always updates ctime and the version, even if `change` is empty. Setting the size, even
 /// to its current value, also updates mtime unless `change` sets one.
 pub(crate) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, change: &AttrChange) -> Outcome {
-    let record = state.inode_with_acl(inode)?;
+    let record = state.namespace.inode_with_acl(inode)?;
     let kind = record.kind;
     if let Some(size) = change.size {
         if kind == FileKind::Directory {
@@ -31,7 +31,7 @@ pub(crate) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, cha
         }
     }
     if kind != FileKind::Directory && (change.size.is_some() || change.uid.or(change.gid).is_some()) {
-        state.remove_file_capabilities(inode);
+        state.namespace.remove_file_capabilities(inode);
     }
     update(state, inode, |record| {
         record.mode = mode;
@@ -57,13 +57,14 @@ pub(crate) fn set_access_times(state: &mut State, times: &[AccessTime]) -> Outco
         return Err(Refusal::Invalid);
     }
     for time in times {
-        let Some(record) = state.inodes.get(&time.inode).filter(|record| !record.is_hidden()) else {
+        let Some(record) = state.namespace.inodes.get(&time.inode).filter(|record| !record.is_hidden())
+        else {
             continue;
         };
         let (version, atime) = (record.version(), record.atime);
         let replaces = time.replaces(version, atime);
         if replaces {
-            state.inodes.change(&time.inode, |record| record.atime = time.atime);
+            state.namespace.inodes.change(&time.inode, |record| record.atime = time.atime);
         } else {
             probe!("a reported access time is outdated");
         }

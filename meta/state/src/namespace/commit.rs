@@ -5,7 +5,7 @@ use super::plan::{EntryChange, NewInode, TreeChange};
 use crate::apply::ApplyContext;
 use crate::deltas::{Delta, DeltaEdit};
 use crate::trash::RemovedEntry;
-use crate::{Amount, Edit, EntryRecord, Fact, Inode, IntentId, Keyed, State, SymlinkTarget};
+use crate::{Amount, Edit, EntryRecord, Fact, Inode, IntentId, Keyed, State, SymlinkTarget, hierarchy};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::namespace::rules::links::{NameChange, links_gained};
@@ -42,16 +42,16 @@ impl State {
         if let Some(NewInode { id, target, is_reserved, .. }) = change.created {
             // Only a directory is created in another group, which has reserved its id.
             if !is_reserved && holder(id).is_none() {
-                self.reserve_id(id);
+                self.namespace.reserve_id(id);
             }
             if let Some(target) = target {
-                self.targets.insert(id, SymlinkTarget::new(target));
+                self.namespace.targets.insert(id, SymlinkTarget::new(target));
             }
         }
         let trashed = change.removed().and_then(|(entry, inode)| {
             let record = match holder(inode) {
                 Some((_, fact)) => &fact.inode.as_ref()?.record,
-                None => self.inodes.get(&inode)?,
+                None => self.namespace.inodes.get(&inode)?,
             };
             let directory = entry.key.directory;
             let removed = RemovedEntry {
@@ -106,7 +106,7 @@ impl State {
         }
         let record_of = |inode| match holder(inode) {
             Some((_, fact)) => fact.inode.as_ref().map(|held| &held.record),
-            None => self.inodes.get(&inode),
+            None => self.namespace.inodes.get(&inode),
         };
         let remains = change
             .removed()
@@ -127,19 +127,20 @@ impl State {
                 let weight = if remains == Some(Remains::Total(name.inode)) {
                     Amount::named(name.inode, Amount::default())
                 } else {
-                    known_weight(name.inode).unwrap_or_else(|| self.weight(name.inode))
+                    known_weight(name.inode)
+                        .unwrap_or_else(|| self.quotas.weight(&self.namespace, name.inode))
                 };
-                self.add_difference(name.directory, name.gain(weight));
+                self.quotas.add_difference(hierarchy!(self), name.directory, name.gain(weight));
             }
         }
         if let Some((directory, gain)) = orphan {
-            self.add_difference(directory, gain);
+            self.quotas.add_difference(hierarchy!(self), directory, gain);
         }
         Ok(remains)
     }
 
     fn remains(&self, directory: InodeId, inode: InodeId, record: &Inode) -> Option<Remains> {
-        if !self.counts_orphans(directory) || inode.volume().is_some() {
+        if !self.quotas.counts_orphans(directory) || inode.volume().is_some() {
             return None;
         }
         if record.is_directory() {

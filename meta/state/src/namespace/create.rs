@@ -2,7 +2,7 @@
 
 use super::plan::{EntryChange, NewInode, Planned, TreeChange};
 use crate::apply::ApplyContext;
-use crate::{EntryLookup, Inode, InodeWithAcl, Keyed, Orphan, State, volumes};
+use crate::{EntryLookup, Inode, InodeWithAcl, Keyed, Orphan, State, hierarchy, volumes};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::rules::{effects, permission};
@@ -70,7 +70,7 @@ pub(crate) fn unnamed(
     umasked: u16,
 ) -> Outcome {
     let mut inode = Inode::unnamed(file);
-    let directory = state.directory(parent)?;
+    let directory = state.namespace.directory(parent)?;
     permission::may_add(ctx.caller, directory)?;
     permission::may_own(ctx.caller, inode.uid, inode.gid)?;
     let default_acl = inherit(state, ctx, parent, directory, &mut inode, umasked);
@@ -78,12 +78,12 @@ pub(crate) fn unnamed(
     let id = state.next_file_id(ctx.region, parent, state.applied()).ok_or(Refusal::NoSpace)?;
     state.check_owners_of_new(id, &inode, ctx.time)?;
     state.count_unnamed(&mut inode, parent, ctx.time)?;
-    state.reserve_id(id);
-    inherited_acls(id, &inode, default_acl).iter().for_each(|acl| state.acls.insert_keyed(acl));
+    state.namespace.reserve_id(id);
+    inherited_acls(id, &inode, default_acl).iter().for_each(|acl| state.namespace.acls.insert_keyed(acl));
     let attr = inode.attr(id);
-    state.inodes.insert(id, inode);
-    state.orphans.insert(id, Orphan);
-    state.limit_orphan(id, parent);
+    state.namespace.inodes.insert(id, inode);
+    state.namespace.orphans.insert(id, Orphan);
+    state.quotas.limit_orphan(hierarchy!(state), &state.scalars, id, parent);
     Ok(Answer::Attr(attr))
 }
 
@@ -103,7 +103,7 @@ fn inherit(
         inode.set_class(directory.class());
     }
     inode.set_retention(directory.retention());
-    let default_acl = state.acl(parent, &directory, AclKind::Default);
+    let default_acl = state.namespace.acl(parent, &directory, AclKind::Default);
     let inherited =
         effects::inherited(ctx.caller, directory.rights(), default_acl.as_ref(), inode.rights(), umasked);
     inode.gid = inherited.gid;
@@ -126,7 +126,7 @@ fn create<'a>(
     umasked: u16,
 ) -> Planned<'a> {
     let is_directory = inode.is_directory();
-    let directory = state.directory(parent)?;
+    let directory = state.namespace.directory(parent)?;
     permission::may_search(ctx.caller, directory)?;
     let key = match state.lookup_entry(parent, name) {
         EntryLookup::Taken(..) => return Err(Refusal::Exists),

@@ -10,7 +10,7 @@ use mooseng_core::namespace::{FileKind, InodeFlags, Op, Outcome, Refusal, Shape}
 /// Replaces an inode's flags. The owner may only set the flags that it already has. As on ext4, an inode that stays
 /// immutable keeps its other flags.
 pub(crate) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, flags: InodeFlags) -> Outcome {
-    let record = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
+    let record = state.namespace.inodes.get(&inode).ok_or(Refusal::Stale)?;
     if !matches!(record.kind, FileKind::Regular | FileKind::Directory) {
         return Err(Refusal::Unsupported);
     }
@@ -34,7 +34,7 @@ pub(crate) fn check_data_change(state: &State, op: &Op) -> Result<(), Refusal> {
     if forbidding_flags == InodeFlags::NONE {
         return Ok(());
     }
-    let Some(record) = inodes[0].and_then(|inode| state.inodes.get(&inode)) else { return Ok(()) };
+    let Some(record) = inodes[0].and_then(|inode| state.namespace.inodes.get(&inode)) else { return Ok(()) };
     let checked = record.flags().refuse_if(forbidding_flags);
     // The client wrote these data before it lost its lease. It must learn that the file changed since.
     if let Op::Commit { terms, .. } = op

@@ -20,9 +20,10 @@ pub(crate) fn link<'a>(
     parent: InodeId,
     name: &'a Name,
 ) -> Planned<'a> {
-    let record = state.inodes.get(&inode).filter(|record| !record.is_hidden()).ok_or(Refusal::Stale)?;
+    let record =
+        state.namespace.inodes.get(&inode).filter(|record| !record.is_hidden()).ok_or(Refusal::Stale)?;
     let (kind, links, is_directory) = (record.kind, record.links, record.is_directory());
-    let directory = state.directory(parent)?;
+    let directory = state.namespace.directory(parent)?;
     permission::may_search(ctx.caller, directory)?;
     let key = match state.lookup_entry(parent, name) {
         EntryLookup::Taken(..) => return Err(Refusal::Exists),

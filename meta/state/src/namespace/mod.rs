@@ -9,6 +9,7 @@ pub(crate) mod flags;
 pub(crate) mod inode;
 pub(crate) mod inode_table;
 mod link;
+mod lookup;
 pub(crate) mod orphan;
 pub(crate) mod plan;
 mod rename;
@@ -17,4 +18,31 @@ pub(crate) mod set_xattr;
 mod spread;
 pub(crate) mod target;
 pub(crate) mod unlink;
+mod writes;
 pub(crate) mod xattr;
+
+use crate::namespace::inode_table::{InodeTable, OwnerSums};
+use crate::store::subject::subject;
+use crate::store::tracked::Tracked;
+use crate::{BySlot, Counter, EntryRecord, Orphan, StateTable, SymlinkTarget, Xattr};
+use mooseng_core::namespace::Acl;
+
+subject! {
+    /// Inodes and their names.
+    pub struct Namespace {
+        slot_tables {
+            inodes: InodeTable => pub inodes,
+            entries: Tracked<EntryRecord> => pub entries,
+            /// The next inode counter of every slot that has allocated an id.
+            counters: BySlot<StateTable<Counter>> => pub counters,
+            /// Symlink targets.
+            targets: Tracked<SymlinkTarget> => pub(crate) targets,
+            orphans: BySlot<StateTable<Orphan>> => pub orphans,
+            xattrs: Tracked<Xattr> => pub(crate) xattrs,
+            acls: Tracked<Acl> => pub acls,
+        }
+        nested_indexes {
+            255 => owner_sums in inodes: OwnerSums,
+        }
+    }
+}

@@ -17,7 +17,7 @@ keyed_records! { 9 => Orphan: InodeId, }
 impl State {
     /// Keeps a file that has got its first name from being collected.
     pub(crate) fn forget_orphan(&mut self, inode: InodeId) {
-        self.orphans.remove(&inode);
-        self.orphan_limits.remove(&inode);
+        self.namespace.orphans.remove(&inode);
+        self.quotas.forget_orphan(inode);
     }
 }

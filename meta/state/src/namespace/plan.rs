@@ -80,7 +80,7 @@ pub(super) fn check_class(
 fn check_expected(state: &State, op: &Op) -> Result<(), Refusal> {
     let Shape { expected: Some(expected), names: [source, target], .. } = op.shape() else { return Ok(()) };
     let found = match target.or(source).and_then(|(parent, name)| state.find(parent, name).ok()) {
-        Some((_, inode)) => ExpectedEntry::from(&state.linked_inode(inode)?.attr(inode)),
+        Some((_, inode)) => ExpectedEntry::from(&state.namespace.linked_inode(inode)?.attr(inode)),
         None => ExpectedEntry::Free,
     };
     if plant!("condition-is-ignored", found == expected, true) { Ok(()) } else { Err(Refusal::Conflict) }

@@ -30,12 +30,13 @@ pub(crate) fn rename<'a>(
     (target_parent, target_name): (InodeId, &'a Name),
     mode: RenameMode,
 ) -> Planned<'a> {
-    let source_directory = state.directory(source_parent)?;
+    let source_directory = state.namespace.directory(source_parent)?;
     permission::may_search(ctx.caller, source_directory)?;
-    let target_directory = state.directory(target_parent)?;
+    let target_directory = state.namespace.directory(target_parent)?;
     permission::may_search(ctx.caller, target_directory)?;
     let (key, id) = state.find(source_parent, source_name)?;
-    let source = ResolvedEntry { parent: source_parent, key, id, inode: state.linked_inode(id)?.clone() };
+    let source =
+        ResolvedEntry { parent: source_parent, key, id, inode: state.namespace.linked_inode(id)?.clone() };
     let lookup = state.lookup_entry(target_parent, target_name);
     let target = match (&lookup, mode) {
         (EntryLookup::Taken(..), RenameMode::Keep | RenameMode::KeepWhiteout) => return Err(Refusal::Exists),
@@ -43,7 +44,7 @@ pub(crate) fn rename<'a>(
             parent: target_parent,
             key: *key,
             id: *id,
-            inode: state.linked_inode(*id)?.clone(),
+            inode: state.namespace.linked_inode(*id)?.clone(),
         }),
         (_, RenameMode::Exchange) => return Err(Refusal::NotFound),
         (EntryLookup::Free(_) | EntryLookup::Full, _) => None,
@@ -102,7 +103,7 @@ pub(crate) fn rename<'a>(
 
 /// Does the provisioner move a finished claim, whose class it has chosen, into the root of its export? No pod sees that root.
 fn adds_claim(state: &State, ctx: &ApplyContext<'_>, target_parent: InodeId) -> bool {
-    let export = state.export_of(ctx.session).and_then(|owner| state.export(owner));
+    let export = state.export_of(ctx.session).and_then(|owner| state.exports.get(owner));
     ctx.caller.is_root() && export.is_some_and(|export| export.rule.quotas && export.root == target_parent)
 }
 
@@ -114,7 +115,7 @@ fn whiteout(
     target_parent: InodeId,
 ) -> Result<NewInode<'static>, Refusal> {
     let id = state.next_id(ctx.region, IdKind::File, target_parent.slot()).ok_or(Refusal::NoSpace)?;
-    let directory = state.directory(source_parent)?;
+    let directory = state.namespace.directory(source_parent)?;
     let mut inode = Inode::file(0, ctx.caller.uid, ctx.caller.gid, ctx.time);
     inode.kind = FileKind::CharDevice;
     inode.gid = effects::inherited(ctx.caller, directory.rights(), None, inode.rights(), 0).gid;
@@ -167,11 +168,11 @@ fn check_permission(
         return Ok(());
     }
     if source.inode.is_directory() {
-        permission::may(caller, state.inode_with_acl(source.id)?, Access::WRITE)?;
+        permission::may(caller, state.namespace.inode_with_acl(source.id)?, Access::WRITE)?;
     }
     match target {
         Some(target) if mode == RenameMode::Exchange && target.inode.is_directory() => {
-            permission::may(caller, state.inode_with_acl(target.id)?, Access::WRITE)
+            permission::may(caller, state.namespace.inode_with_acl(target.id)?, Access::WRITE)
         }
         _ => Ok(()),
     }
@@ -179,7 +180,7 @@ fn check_permission(
 
 /// Checks that `to` is below its link limit if it gains a subdirectory from `from`.
 fn check_limit(state: &State, from: InodeId, to: InodeId) -> Result<(), Refusal> {
-    if from != to && u32::from(state.directory(to)?.links) >= state.config.links_max {
+    if from != to && u32::from(state.namespace.directory(to)?.links) >= state.config.links_max {
         probe!("link limit of a directory");
         return Err(Refusal::TooManyLinks);
     }
@@ -198,7 +199,7 @@ fn check_replaced(state: &State, source: &ResolvedEntry, target: &ResolvedEntry)
     match (source.inode.is_directory(), target.inode.is_directory()) {
         (true, false) => Err(Refusal::NotDirectory),
         (false, true) => Err(Refusal::IsDirectory),
-        (true, true) if !state.is_empty(target.id) => Err(Refusal::NotEmpty),
+        (true, true) if !state.namespace.is_empty_directory(target.id) => Err(Refusal::NotEmpty),
         (true, true) => {
             probe!("rename replaced an empty directory");
             Ok(())

@@ -14,11 +14,11 @@ pub(super) fn set(
     kind: AclKind,
     value: &[u8],
 ) -> Outcome {
-    let record = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
+    let record = state.namespace.inodes.get(&inode).ok_or(Refusal::Stale)?;
     let squashes = state.session_rule(ctx.session).is_some_and(|rule| rule.squashes());
     let (mode, acl) = effects::changed_acl(ctx.caller, record.rights(), kind, value, squashes)?;
-    let acls = state.store_acl(inode, kind, acl);
-    state.inodes.change(&inode, |record| {
+    let acls = state.namespace.store_acl(inode, kind, acl);
+    state.namespace.inodes.change(&inode, |record| {
         (record.mode, record.acls) = (mode, acls);
         record.changed(ctx.time);
     });

@@ -23,14 +23,14 @@ pub(crate) fn set(
     if let Some(kind) = name.acl_kind() {
         return set_acl::set(state, ctx, inode, kind, value);
     }
-    permission::may_set_xattr(ctx.caller, state.inode_with_acl(inode)?, name)?;
-    let kib = effects::check_xattr(state.xattr_lengths(inode), name, value, mode)?;
-    let growth = (u64::from(kib) << 10).saturating_sub(state.xattr_bytes(inode));
+    permission::may_set_xattr(ctx.caller, state.namespace.inode_with_acl(inode)?, name)?;
+    let kib = effects::check_xattr(state.namespace.xattr_lengths(inode), name, value, mode)?;
+    let growth = (u64::from(kib) << 10).saturating_sub(state.namespace.xattr_bytes(inode));
     if plant!("xattrs-evade-quota", growth > 0, false) {
         state.check_owners_of_growth(inode, growth, ctx.time)?;
         state.check_growth(inode, growth, ctx.time)?;
     }
-    state.xattrs.insert(XattrKey::new(inode, name), Xattr(value[..].into()));
+    state.namespace.xattrs.insert(XattrKey::new(inode, name), Xattr(value[..].into()));
     state.change_inode(inode, |node| {
         node.mark_xattrs();
         node.xattr_kib = kib;
@@ -43,9 +43,9 @@ pub(crate) fn remove(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, 
     if let Some(kind) = name.acl_kind() {
         return set_acl::set(state, ctx, inode, kind, &[]);
     }
-    permission::may_set_xattr(ctx.caller, state.inode_with_acl(inode)?, name)?;
-    state.xattrs.remove(&XattrKey::new(inode, name)).ok_or(Refusal::NoAttribute)?;
+    permission::may_set_xattr(ctx.caller, state.namespace.inode_with_acl(inode)?, name)?;
+    state.namespace.xattrs.remove(&XattrKey::new(inode, name)).ok_or(Refusal::NoAttribute)?;
     state.charge_xattrs(inode);
-    state.inodes.change(&inode, |node| node.changed(ctx.time));
+    state.namespace.inodes.change(&inode, |node| node.changed(ctx.time));
     Ok(Answer::Done)
 }

@@ -36,13 +36,13 @@ impl State {
 
     /// Reserves the ids of a directory's next files, unless their counter is near its end.
     pub(crate) fn reserve_file_ids(&mut self, region: u8, parent: InodeId, count: u32) -> Option<IdRange> {
-        let changes = self.inodes.get(&parent).map_or(0, |record| record.version());
+        let changes = self.namespace.inodes.get(&parent).map_or(0, |record| record.version());
         let first = self.next_file_id(region, parent, changes)?;
         if !self.has_spare_ids(first.slot()) {
             return None;
         }
         let range = IdRange { first, count };
-        self.reserve_id(range.ids().last()?);
+        self.namespace.reserve_id(range.ids().last()?);
         Some(range)
     }
 
@@ -56,9 +56,10 @@ impl State {
         let slots = u64::from(SLOTS);
         let mut candidates =
             (0..slots).filter_map(|step| Slot::new(((first + step * STRIDE) % slots) as u16));
-        let departure = self.departure();
+        let departure = self.moves.departure(&self.layout);
         candidates.find(|slot| {
-            self.owns_slot(*slot) && departure.is_none_or(|departure| !departure.epochs.contains_key(slot))
+            self.layout.owns_slot(*slot)
+                && departure.is_none_or(|departure| !departure.epochs.contains_key(slot))
         })
     }
 }

@@ -36,7 +36,7 @@ pub(crate) fn directory<'a>(
     if volumes::is_root(inode) && !record.is_dropped() {
         return Err(Refusal::VolumeRoot);
     }
-    if !state.is_empty(inode) {
+    if !state.namespace.is_empty_directory(inode) {
         return Err(Refusal::NotEmpty);
     }
     Ok((Answer::Done, EntryChange { key, name, old: Some(inode), new: None }.into()))
@@ -49,10 +49,10 @@ fn find_removable<'s>(
     parent: InodeId,
     name: &Name,
 ) -> Result<(EntryKey, InodeId, &'s Inode), Refusal> {
-    let directory = state.directory(parent)?;
+    let directory = state.namespace.directory(parent)?;
     permission::may_search(ctx.caller, directory)?;
     let (key, inode) = state.find(parent, name)?;
-    let record = state.linked_inode(inode)?;
+    let record = state.namespace.linked_inode(inode)?;
     permission::may_remove(ctx.caller, directory, record)?;
     Ok((key, inode, record))
 }
@@ -61,15 +61,15 @@ fn find_removable<'s>(
 /// Those in the trash are only hidden.
 /// An orphan with cuts, an intent or much to save for snapshots may be left to the next command.
 pub(crate) fn collect(state: &mut State, orphans: &[InodeId]) -> Reply {
-    let mut saving_left = state.deletable as usize;
+    let mut saving_left = state.data.deletable as usize;
     for inode in orphans {
-        let deferred = state.deletable == 0 && state.cuts_in(*inode, 0, u64::MAX).next().is_some();
-        let is_deleted = state.is_orphan(*inode) && !state.is_trashed(*inode);
+        let deferred = state.data.deletable == 0 && state.data.cuts_in(*inode, 0, u64::MAX).next().is_some();
+        let is_deleted = state.namespace.is_orphan(*inode) && !state.trash.is_trashed(*inode);
         if !deferred
             && (!is_deleted || state.save_first(*inode, 0..u64::MAX, &mut saving_left))
             && !state.is_locked(*inode)
             && volumes::before_collection(state, *inode)
-            && state.orphans.remove(inode).is_some()
+            && state.namespace.orphans.remove(inode).is_some()
         {
             state.uncount_orphan(*inode);
             if !state.hide_if_trashed(*inode) {

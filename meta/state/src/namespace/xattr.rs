@@ -1,8 +1,8 @@
 //! Extended attributes: one record for each, in the order of inodes and names.
 
-use crate::State;
 use crate::fields;
 use crate::store::field::keyed_records;
+use crate::{Namespace, State};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::effects::{XATTR_FREE_BYTES, charged_kib, check_xattr};
 use mooseng_core::namespace::{Op, XATTR_VALUE_BYTES_MAX, XattrName};
@@ -36,7 +36,7 @@ fields!(closed struct XattrKey { inode, name }
 fields!(struct Xattr { 0 } where |value| value.0.len() <= XATTR_VALUE_BYTES_MAX);
 keyed_records! { 8 => Xattr: XattrKey, }
 
-impl State {
+impl Namespace {
     /// The name and the length of each attribute.
     pub(crate) fn xattr_lengths(&self, inode: InodeId) -> impl Iterator<Item = (&[u8], usize)> {
         self.xattrs_of(inode).map(|(key, xattr)| (key.name(), xattr.0.len()))
@@ -45,12 +45,6 @@ impl State {
     /// What the attributes of an inode count in quotas.
     pub(crate) fn xattr_bytes(&self, inode: InodeId) -> u64 {
         self.inodes.get(&inode).map_or(0, |record| record.charged_bytes() - record.size())
-    }
-
-    /// Call this after a change of an inode's attributes.
-    pub(crate) fn charge_xattrs(&mut self, inode: InodeId) {
-        let kib = charged_kib(self.xattr_lengths(inode));
-        self.change_inode(inode, |record| record.xattr_kib = kib);
     }
 
     /// Would this operation leave an inode with more attributes than quotas give for free?
@@ -65,5 +59,13 @@ impl State {
         if self.xattrs_of(inode).next().is_some() {
             self.xattrs.remove(&XattrKey::new(inode, &XattrName::file_capabilities()));
         }
+    }
+}
+
+impl State {
+    /// Call this after a change of an inode's attributes.
+    pub(crate) fn charge_xattrs(&mut self, inode: InodeId) {
+        let kib = charged_kib(self.namespace.xattr_lengths(inode));
+        self.change_inode(inode, |record| record.xattr_kib = kib);
     }
 }

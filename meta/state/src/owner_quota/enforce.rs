@@ -1,7 +1,7 @@
 //! Compares changes with the caps. Call these checks before those of directory quotas, which spend allowances.
 
 use crate::namespace::inode_table::Charge;
-use crate::{Inode, State};
+use crate::{Inode, Namespace, OwnerQuotas, Payer, State};
 use mooseng_core::export::Squash;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{AttrChange, FileExtent, Refusal};
@@ -12,6 +12,36 @@ use mooseng_core::{plant, probe};
 /// Max extents that the search for holes visits in one write. Any further range counts as a hole.
 const VISITED_MAX: usize = 4_096;
 
+impl OwnerQuotas {
+    fn check_charge(
+        &self,
+        namespace: &Namespace,
+        before: Option<Charge>,
+        after: Charge,
+        time: WallTime,
+    ) -> Result<(), Refusal> {
+        for owner in after.owners {
+            let Some(cap) = self.cap(owner) else { continue };
+            let counted = before.filter(|before| before.owners.contains(&owner)).map(Charge::used);
+            if cap.forbids(
+                namespace.owner_use(owner),
+                after.used().saturating_sub(counted.unwrap_or_default()),
+                time,
+            ) {
+                probe!("the quota of an owner refuses a change");
+                return Err(Refusal::OwnerQuotaExceeded);
+            }
+        }
+        Ok(())
+    }
+
+    /// For the answer to a batch.
+    pub(crate) fn owners_near_limit(&self, namespace: &Namespace) -> Option<OwnerFilter> {
+        (!self.owner_caps.is_empty())
+            .then(|| namespace.inodes().near_limit().iter().map(|(owner, ())| *owner).collect())
+    }
+}
+
 impl State {
     pub(crate) fn check_owners_of_new(
         &self,
@@ -21,7 +51,7 @@ impl State {
     ) -> Result<(), Refusal> {
         match Charge::of(id, inode) {
             Some(charge) if self.enforces_caps() && plant!("new-inode-ignores-owner-quota", true, false) => {
-                self.check_charge(None, charge, time)
+                self.owner_quotas.check_charge(&self.namespace, None, charge, time)
             }
             _ => Ok(()),
         }
@@ -36,8 +66,9 @@ impl State {
         let Some(before) = self.enforced_charge(inode) else { return Ok(()) };
         let [user, group] = before.owners;
         let owners = [change.uid.map_or(user, Owner::User), change.gid.map_or(group, Owner::Group)];
-        let bytes = change.size.map_or(before.bytes, |size| size.saturating_add(self.xattr_bytes(inode)));
-        self.check_charge(Some(before), Charge { owners, bytes }, time)
+        let bytes =
+            change.size.map_or(before.bytes, |size| size.saturating_add(self.namespace.xattr_bytes(inode)));
+        self.owner_quotas.check_charge(&self.namespace, Some(before), Charge { owners, bytes }, time)
     }
 
     pub(crate) fn check_owners_of_growth(
@@ -47,7 +78,12 @@ impl State {
         time: WallTime,
     ) -> Result<(), Refusal> {
         let Some(before) = self.enforced_charge(inode) else { return Ok(()) };
-        self.check_charge(Some(before), Charge { bytes: before.bytes + growth, ..before }, time)
+        self.owner_quotas.check_charge(
+            &self.namespace,
+            Some(before),
+            Charge { bytes: before.bytes + growth, ..before },
+            time,
+        )
     }
 
     /// Checks a write of `extents` that makes the file at least `end` bytes long.
@@ -61,10 +97,13 @@ impl State {
         time: WallTime,
     ) -> Result<(), Refusal> {
         let Some(before) = self.enforced_charge(file) else { return Ok(()) };
-        let bytes = before.bytes.max(end.saturating_add(self.xattr_bytes(file)));
-        self.check_charge(Some(before), Charge { bytes, ..before }, time)?;
-        let is_above =
-            |owner| self.owner_cap(owner).is_some_and(|cap| cap.exceeds_hard_bytes(self.owner_use(owner)));
+        let bytes = before.bytes.max(end.saturating_add(self.namespace.xattr_bytes(file)));
+        self.owner_quotas.check_charge(&self.namespace, Some(before), Charge { bytes, ..before }, time)?;
+        let is_above = |owner| {
+            self.owner_quotas
+                .cap(owner)
+                .is_some_and(|cap| cap.exceeds_hard_bytes(self.namespace.owner_use(owner)))
+        };
         if before.owners.into_iter().any(is_above) && self.fills_hole(file, extents) {
             return Err(Refusal::OwnerQuotaExceeded);
         }
@@ -72,31 +111,15 @@ impl State {
     }
 
     fn enforces_caps(&self) -> bool {
-        !(self.owner_caps.is_empty() || self.is_prepaid || self.spares_owners)
+        !self.owner_quotas.owner_caps.is_empty() && self.current.payer == Payer::AllQuotas
     }
 
     fn enforced_charge(&self, inode: InodeId) -> Option<Charge> {
-        if self.enforces_caps() { Charge::of(inode, self.inodes.get(&inode)?) } else { None }
-    }
-
-    fn check_charge(&self, before: Option<Charge>, after: Charge, time: WallTime) -> Result<(), Refusal> {
-        for owner in after.owners {
-            let Some(cap) = self.owner_cap(owner) else { continue };
-            let counted = before.filter(|before| before.owners.contains(&owner)).map(Charge::used);
-            if cap.forbids(
-                self.owner_use(owner),
-                after.used().saturating_sub(counted.unwrap_or_default()),
-                time,
-            ) {
-                probe!("the quota of an owner refuses a change");
-                return Err(Refusal::OwnerQuotaExceeded);
-            }
-        }
-        Ok(())
+        if self.enforces_caps() { Charge::of(inode, self.namespace.inodes().get(&inode)?) } else { None }
     }
 
     fn fills_hole(&self, file: InodeId, extents: &[FileExtent]) -> bool {
-        if self.inodes.get(&file).is_some_and(|inode| inode.covered() == inode.size()) {
+        if self.namespace.inodes().get(&file).is_some_and(|inode| inode.covered() == inode.size()) {
             return false;
         }
         let mut visits_left = VISITED_MAX;
@@ -113,12 +136,6 @@ impl State {
         })
     }
 
-    /// For the answer to a batch.
-    pub(crate) fn owners_near_limit(&self) -> Option<OwnerFilter> {
-        (!self.owner_caps.is_empty())
-            .then(|| self.inodes.near_limit().iter().map(|(owner, ())| *owner).collect())
-    }
-
     /// The owners to which an export squashes all users. Any other mount can claim any owner, so it must be trusted.
     pub(crate) fn forced_owners(&self, session: SessionId) -> Option<[Owner; 2]> {
         let rule = self.session_rule(session)?;
@@ -127,7 +144,7 @@ impl State {
 
     /// Such a session gets no delegation and no refill.
     pub(crate) fn is_squashed_near_limit(&self, session: SessionId) -> bool {
-        let near_limit = self.inodes.near_limit();
+        let near_limit = self.namespace.inodes().near_limit();
         !near_limit.is_empty()
             && self.forced_owners(session).iter().flatten().any(|owner| near_limit.contains(owner))
     }

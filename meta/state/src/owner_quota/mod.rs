@@ -14,11 +14,22 @@ pub use reports::{CapReport, CapReporter, CapRow, OwnerPage, ReportId};
 use crate::command::{CommandKind, GroupCommand};
 use crate::namespace::inode_table::{Charge, OwnerSums};
 use crate::store::field::keyed_records;
+use crate::store::subject::subject;
 use crate::store::tree::Tree;
-use crate::{State, fields};
+use crate::{State, StateTable, fields};
 use mooseng_core::id::GroupId;
 use mooseng_core::namespace::{Quota, QuotaLimits, Refusal};
 use mooseng_core::owner::{OWNER_QUOTAS_MAX, Owner, OwnerUse};
+
+subject! {
+    /// The quotas of users and groups.
+    pub struct OwnerQuotas {
+        tables {
+            owner_caps: StateTable<OwnerCap>,
+            owner_quotas_used: StateTable<OwnerQuotasUsed>,
+        }
+    }
+}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OwnerCommand {
@@ -50,27 +61,27 @@ impl From<OwnerCommand> for CommandKind {
     }
 }
 
-impl State {
-    pub fn has_had_owner_quotas(&self) -> bool {
+impl OwnerQuotas {
+    pub fn has_had_any(&self) -> bool {
         !self.owner_quotas_used.is_empty()
     }
 
-    pub fn owner_cap(&self, owner: Owner) -> Option<OwnerCap> {
+    pub fn cap(&self, owner: Owner) -> Option<OwnerCap> {
         self.owner_caps.get(&owner).copied()
     }
 
-    pub fn owner_caps(&self) -> impl Iterator<Item = (Owner, OwnerCap)> {
+    pub fn caps(&self) -> impl Iterator<Item = (Owner, OwnerCap)> {
         self.owner_caps.iter().map(|(owner, cap)| (*owner, *cap))
     }
+}
 
-    /// What an owner has in this group.
-    pub fn owner_use(&self, owner: Owner) -> OwnerUse {
-        self.inodes.owner_sums.total(&owner)
-    }
-
+impl State {
     /// How many owners exceed a soft limit or have reached a hard one.
     pub fn owners_over_limit(&self) -> usize {
-        self.owner_caps().filter(|(owner, cap)| cap.is_over_limit(self.owner_use(*owner))).count()
+        self.owner_quotas
+            .caps()
+            .filter(|(owner, cap)| cap.is_over_limit(self.namespace.owner_use(*owner)))
+            .count()
     }
 
     pub(crate) fn apply_owners(&mut self, command: &OwnerCommand) -> Result<(), Refusal> {
@@ -78,7 +89,7 @@ impl State {
             OwnerCommand::SetQuota { owner, limits } => return self.set_owner_quota(*owner, *limits),
             OwnerCommand::UpdateCaps(updates) => {
                 for update in updates {
-                    if update.replaces(self.owner_cap(update.owner)) {
+                    if update.replaces(self.owner_quotas.cap(update.owner)) {
                         self.set_cap(update.owner, update.cap);
                     }
                 }
@@ -88,18 +99,18 @@ impl State {
     }
 
     fn set_owner_quota(&mut self, owner: Owner, limits: QuotaLimits) -> Result<(), Refusal> {
-        if self.group() != GroupId::ROOT || !limits.is_valid() {
+        if self.layout.group() != GroupId::ROOT || !limits.is_valid() {
             return Err(Refusal::Invalid);
         }
         if limits.is_unlimited() {
             self.set_cap(owner, None);
             return Ok(());
         }
-        let old = self.owner_cap(owner);
-        if old.is_none() && self.owner_caps.len() >= OWNER_QUOTAS_MAX {
+        let old = self.owner_quotas.cap(owner);
+        if old.is_none() && self.owner_quotas.owner_caps.len() >= OWNER_QUOTAS_MAX {
             return Err(Refusal::NoSpace);
         }
-        self.owner_quotas_used.insert((), OwnerQuotasUsed(self.applied()));
+        self.owner_quotas.owner_quotas_used.insert((), OwnerQuotasUsed(self.applied()));
         let quota = Quota { limits, ..Quota::default() };
         self.set_cap(owner, Some(OwnerCap { quota, ..old.unwrap_or_default() }));
         Ok(())
@@ -107,15 +118,15 @@ impl State {
 
     fn set_cap(&mut self, owner: Owner, cap: Option<OwnerCap>) {
         match cap {
-            Some(cap) => self.owner_caps.insert(owner, cap),
-            None => self.owner_caps.remove(&owner),
+            Some(cap) => self.owner_quotas.owner_caps.insert(owner, cap),
+            None => self.owner_quotas.owner_caps.remove(&owner),
         };
-        self.inodes.set_threshold(owner, cap.map(OwnerCap::threshold));
+        self.namespace.set_threshold(owner, cap.map(OwnerCap::threshold));
     }
 
     pub(crate) fn rebuild_owner_thresholds(&mut self) {
-        for (owner, cap) in self.owner_caps.iter() {
-            self.inodes.set_threshold(*owner, Some(cap.threshold()));
+        for (owner, cap) in self.owner_quotas.owner_caps.iter() {
+            self.namespace.set_threshold(*owner, Some(cap.threshold()));
         }
     }
 
@@ -125,30 +136,30 @@ impl State {
         sums: &Tree<Owner, OwnerUse>,
         shift: fn(OwnerUse, OwnerUse) -> OwnerUse,
     ) {
-        if self.owner_caps.is_empty() {
+        if self.owner_quotas.owner_caps.is_empty() {
             return;
         }
         for (owner, moved) in sums.iter() {
-            if let Some(cap) = self.owner_cap(*owner) {
+            if let Some(cap) = self.owner_quotas.cap(*owner) {
                 self.set_cap(*owner, Some(OwnerCap { elsewhere: shift(cap.elsewhere, *moved), ..cap }));
             }
         }
     }
 
     pub(crate) fn check_owner_sums(&self) -> Result<(), String> {
-        self.inodes.owner_sums.check()?;
+        self.namespace.inodes().owner_sums.check()?;
         let mut sums = OwnerSums::default();
-        for (id, inode) in self.inodes.iter() {
+        for (id, inode) in self.namespace.inodes().iter() {
             if let Some(charge) = Charge::of(*id, inode) {
                 charge.owners.into_iter().for_each(|owner| sums.add(id.slot(), owner, charge.used()));
             }
         }
-        if sums != self.inodes.owner_sums {
+        if sums != self.namespace.inodes().owner_sums {
             return Err("the sums of the owners differ from their inodes".into());
         }
         let mut rebuilt = self.clone();
         rebuilt.rebuild_owner_thresholds();
-        if !rebuilt.inodes.near_limit().iter().eq(self.inodes.near_limit().iter()) {
+        if !rebuilt.namespace.inodes().near_limit().iter().eq(self.namespace.inodes().near_limit().iter()) {
             return Err("the index of the owners near a limit differs from their caps".into());
         }
         Ok(())
@@ -157,13 +168,13 @@ impl State {
 
 /// Gives the groups of a new generation exact caps. The root group comes first.
 pub(crate) fn renew_caps(states: &mut [State]) {
-    for (owner, cap) in Vec::from_iter(states[0].owner_caps()) {
+    for (owner, cap) in Vec::from_iter(states[0].owner_quotas.caps()) {
         let total = states
             .iter()
-            .map(|state| state.owner_use(owner))
+            .map(|state| state.namespace.owner_use(owner))
             .fold(OwnerUse::default(), OwnerUse::saturating_add);
         for state in states.iter_mut() {
-            let elsewhere = total.saturating_sub(state.owner_use(owner));
+            let elsewhere = total.saturating_sub(state.namespace.owner_use(owner));
             state.set_cap(owner, Some(OwnerCap { elsewhere, ..cap }));
         }
     }

@@ -72,10 +72,15 @@ impl CapReporter {
             self.slots.clone_from(&slots);
             report.slots = Some(slots);
         }
-        let removed =
-            self.rows.keys().filter(|owner| state.owner_cap(**owner).is_none()).map(|owner| (*owner, None));
-        let current =
-            state.owner_caps().map(|(owner, cap)| (owner, Some(CapRow { cap, own: state.owner_use(owner) })));
+        let removed = self
+            .rows
+            .keys()
+            .filter(|owner| state.owner_quotas.cap(**owner).is_none())
+            .map(|owner| (*owner, None));
+        let current = state
+            .owner_quotas
+            .caps()
+            .map(|(owner, cap)| (owner, Some(CapRow { cap, own: state.namespace.owner_use(owner) })));
         let changed = current.filter(|(owner, row)| self.rows.get(owner) != row.as_ref());
         report.rows = removed.chain(changed).take(rows_max + 1).collect();
         report.has_more = report.rows.len() > rows_max;
@@ -99,9 +104,10 @@ impl CapReport {
 
 impl State {
     pub fn owner_page(&self, first: Owner, count: usize) -> OwnerPage {
-        let limited = self.owner_caps.iter_from(&first).take(count);
-        let mut owners = BTreeMap::from_iter(limited.map(|(owner, _)| (*owner, self.owner_use(*owner))));
-        owners.extend(self.inodes.owner_sums.totals_from(first).take(count));
+        let limited = self.owner_quotas.owner_caps.iter_from(&first).take(count);
+        let mut owners =
+            BTreeMap::from_iter(limited.map(|(owner, _)| (*owner, self.namespace.owner_use(*owner))));
+        owners.extend(self.namespace.inodes().owner_sums.totals_from(first).take(count));
         OwnerPage { slots: self.counted_slots(), owners: owners.into_iter().take(count).collect() }
     }
 

@@ -45,7 +45,10 @@ fn an_inode_counts_once_until_it_is_collected() {
         assert_eq!(refusal(&mut state, Op::Unlink { parent, name: name(text), expected: None }), None);
     }
     let mut state = restore(image(&state)).unwrap();
-    assert_eq!((state.owner_use(ANNA), state.owners_over_limit()), (OwnerUse { bytes: 100, inodes: 1 }, 1));
+    assert_eq!(
+        (state.namespace.owner_use(ANNA), state.owners_over_limit()),
+        (OwnerUse { bytes: 100, inodes: 1 }, 1)
+    );
     let unnamed = Op::CreateUnnamed { parent, mode: 0, umasked: 0, uid: 7, gid: 0 };
     for op in [new_file("new"), unnamed, Op::Lengthen { inode, size: 101 }] {
         assert_eq!(refusal(&mut state, op), EXCEEDED);
@@ -117,11 +120,14 @@ fn a_moved_slot_counts_once_despite_a_delayed_update() {
     let (mut state, inode) = with_file();
     limit(&mut state, ANNA, Some(100), None);
     refusal(&mut state, give(inode, 60));
-    let cap = state.owner_cap(ANNA);
+    let cap = state.owner_quotas.cap(ANNA);
     let slots = SlotSet::from([inode.slot()]);
     let mut records = state.take_slots(&slots);
     apply_next(&mut state, OwnerCommand::UpdateCaps(vec![CapUpdate::new(ANNA, cap, cap)]).into());
-    assert_eq!((state.owner_use(ANNA).bytes, state.owner_cap(ANNA).unwrap().elsewhere.bytes), (0, 60));
+    assert_eq!(
+        (state.namespace.owner_use(ANNA).bytes, state.owner_quotas.cap(ANNA).unwrap().elsewhere.bytes),
+        (0, 60)
+    );
     state.put_slots(&slots, &mut records);
-    assert_eq!((state.owner_use(ANNA).bytes, state.owner_cap(ANNA)), (60, cap));
+    assert_eq!((state.namespace.owner_use(ANNA).bytes, state.owner_quotas.cap(ANNA)), (60, cap));
 }

@@ -14,7 +14,7 @@ use super::amount::Resources;
 use super::ceiling::Ceiling;
 use super::totals::with_ancestors;
 use crate::store::field::keyed_records;
-use crate::{Amount, State, fields};
+use crate::{Amount, Hierarchy, Quotas, State, fields, hierarchy};
 use mooseng_core::id::InodeId;
 use mooseng_core::time::WallTime;
 use mooseng_core::{limit, plant, probe};
@@ -110,7 +110,7 @@ impl Claim {
     }
 }
 
-impl State {
+impl Quotas {
     fn allowances_at(&self, directory: InodeId) -> impl Iterator<Item = (&Purpose, &Allowance)> {
         let all = self.allowances.iter_from(&Purpose { directory, within: None });
         all.take_while(move |(purpose, _)| purpose.directory == directory)
@@ -123,7 +123,7 @@ impl State {
     /// What the allowance for growth has left, if all known quotas have limited it.
     pub(super) fn current_allowance(&self, border: InodeId) -> Option<Resources> {
         let allowance = self.allowances.get(&Purpose { directory: border, within: None })?;
-        (allowance.version >= self.quota_version()).then_some(allowance.left)
+        (allowance.version >= self.version()).then_some(allowance.left)
     }
 
     pub(super) fn is_below_remote_quota(&self, border: InodeId) -> bool {
@@ -137,32 +137,32 @@ impl State {
     }
 
     /// Does this group have what the claim asks for, or no longer need it?
-    pub fn is_satisfied(&self, claim: &Claim) -> bool {
+    pub(crate) fn is_satisfied(&self, hierarchy: Hierarchy<'_>, claim: &Claim) -> bool {
         let allowance = self.allowances.get(&claim.purpose);
         allowance.is_some_and(|allowance| allowance.left.covers(claim.wanted))
-            || !self.is_border(claim.directory())
-    }
-
-    /// Like [`Self::is_satisfied`], but a smaller allowance counts, too. Its ceiling may refuse the change.
-    pub fn is_answered(&self, claim: &Claim) -> bool {
-        self.is_satisfied(&Claim { wanted: Resources::default(), ..*claim })
+            || !hierarchy.is_border(claim.directory())
     }
 
     /// What a demand takes from each allowance.
-    pub(super) fn price(&self, demand: &Demand, time: WallTime) -> Result<Vec<Claim>, Shortage> {
+    pub(super) fn price(
+        &self,
+        hierarchy: Hierarchy<'_>,
+        demand: &Demand,
+        time: WallTime,
+    ) -> Result<Vec<Claim>, Shortage> {
         let mut price = Vec::new();
         for &(directory, gain) in &demand.places {
-            let quotas = self.quotas_at(directory, time).unwrap_or_default();
+            let quotas = self.quotas_at(hierarchy, directory, time).unwrap_or_default();
             let within =
                 quotas.iter().map(|quota| quota.directory).find(|quota| demand.common.contains(quota));
             let growth = if within.is_some() { gain.at_most(demand.net) } else { gain };
-            if self.is_border(directory) {
+            if hierarchy.is_border(directory) {
                 let moved = plant!("rename-needs-no-allowance", gain - growth, Resources::default());
                 price.push(Claim::for_growth(directory, growth));
                 price.push(Claim { purpose: Purpose { directory, within }, wanted: moved });
                 continue;
             }
-            let reserved = self.use_of(directory).reserved;
+            let reserved = self.use_of(hierarchy, directory).reserved;
             if reserved.grows() && quotas.iter().any(|quota| quota.plus(reserved).forbids(growth)) {
                 return Err(Shortage::Reserved(directory));
             }
@@ -170,30 +170,32 @@ impl State {
         price.retain(|claim| claim.wanted.grows());
         if demand.only_moves {
             // Without net growth, each border has one claim. So no allowance pays twice.
-            price.iter_mut().for_each(|claim| *claim = self.payer_of_move(*claim));
+            price.iter_mut().for_each(|claim| *claim = self.payer_of_move(hierarchy, *claim));
         }
-        let missing =
-            Vec::from_iter(price.iter().copied().filter(|claim| !self.is_satisfied(claim)).take(CLAIMS_MAX));
+        let missing = Vec::from_iter(
+            price.iter().copied().filter(|claim| !self.is_satisfied(hierarchy, claim)).take(CLAIMS_MAX),
+        );
         if missing.is_empty() { Ok(price) } else { Err(Shortage::Claims(missing)) }
     }
 
     /// A rename may use any allowance that all the quotas which it enters have limited.
-    fn payer_of_move(&self, claim: Claim) -> Claim {
+    fn payer_of_move(&self, hierarchy: Hierarchy<'_>, claim: Claim) -> Claim {
         let Claim { purpose: Purpose { directory, .. }, wanted } = claim;
         let payers = [claim, Claim::within_root(directory, wanted), Claim::for_growth(directory, wanted)];
-        payers.into_iter().find(|payer| self.is_satisfied(payer)).unwrap_or(claim)
+        payers.into_iter().find(|payer| self.is_satisfied(hierarchy, payer)).unwrap_or(claim)
     }
 
-    pub(super) fn pay(&mut self, price: &[Claim]) {
+    pub(super) fn pay(&mut self, hierarchy: Hierarchy<'_>, price: &[Claim]) {
         for &Claim { purpose, wanted } in price {
             self.allowances.change(&purpose, |allowance| allowance.left = allowance.left - wanted);
-            self.add_difference(purpose.directory, -Amount::reservation(wanted));
+            self.add_difference(hierarchy, purpose.directory, -Amount::reservation(wanted));
         }
     }
 
     /// Grants a claim. If it cannot, it tries to grant an empty allowance, which brings the ceiling.
     pub(super) fn grant_allowance(
         &mut self,
+        hierarchy: Hierarchy<'_>,
         claim: Claim,
         restrictions: &Restrictions,
         time: WallTime,
@@ -201,7 +203,8 @@ impl State {
     ) -> Option<Allowance> {
         let Claim { purpose, wanted } = claim;
         if !restrictions.moving.is_empty() {
-            let above = with_ancestors(&[(purpose.directory, Amount::default())], |at| self.parent_of(at));
+            let above =
+                with_ancestors(&[(purpose.directory, Amount::default())], |at| self.parent_of(hierarchy, at));
             if above.iter().any(|(at, _)| restrictions.moving.contains(at)) {
                 return None;
             }
@@ -209,7 +212,8 @@ impl State {
         // With anything spare, the empty allowance could be in the way of this group's own claim.
         let empty = (Resources::default(), Resources { shares: SPARE_MAX.shares, ..Resources::default() });
         [(wanted.positive(), SPARE_MAX), empty].into_iter().find_map(|(wanted, spare)| {
-            let granted = self.grant_in_full(Claim { purpose, wanted }, spare, &restrictions.scarce, time);
+            let granted =
+                self.grant_in_full(hierarchy, Claim { purpose, wanted }, spare, &restrictions.scarce, time);
             granted.map_err(|shortage| shortages.extend(shortage)).ok()
         })
     }
@@ -217,14 +221,15 @@ impl State {
     /// An error without a shortage means that real use is in the way.
     fn grant_in_full(
         &mut self,
+        hierarchy: Hierarchy<'_>,
         Claim { purpose: Purpose { directory, within }, wanted }: Claim,
         mut spare: Resources,
         scarce: &BTreeSet<InodeId>,
         time: WallTime,
     ) -> Result<Allowance, Option<Shortage>> {
         let needed = wanted + Resources::SHARE;
-        let places = self.places_over(directory);
-        let ceiling = self.ceiling(directory, time).map_err(|border| {
+        let places = self.places_over(hierarchy, directory);
+        let ceiling = self.ceiling(hierarchy, directory, time).map_err(|border| {
             // A quota of this group may be the one that the rename stays within. The groups above do not know it.
             let claim = if within.is_some() && places != [border] {
                 Claim::within_root(border, needed)
@@ -244,31 +249,37 @@ impl State {
             net: Resources::default(),
             only_moves: within.is_some(),
         };
-        let price = self.price(&demand, time)?;
-        for &place in places.iter().filter(|place| !self.is_border(**place)) {
-            spare = spare.at_most(self.spare_below(place, wanted, time));
+        let price = self.price(hierarchy, &demand, time)?;
+        for &place in places.iter().filter(|place| !hierarchy.is_border(**place)) {
+            spare = spare.at_most(self.spare_below(hierarchy, place, wanted, time));
             if scarce.contains(&place) {
                 // Small changes may overtake the one that has claimed this.
                 spare = spare.at_most(Resources { shares: spare.shares, ..wanted.half() });
             }
         }
-        let mut version = self.quota_version();
+        let mut version = self.version();
         if let Some(&Claim { purpose, .. }) = price.first()
             && let Some(own) = self.allowances.get(&purpose)
         {
             version = own.version;
             spare = spare.at_most((own.left - needed).half());
-            self.pay(&[Claim { purpose, wanted: needed + spare }]);
+            self.pay(hierarchy, &[Claim { purpose, wanted: needed + spare }]);
         }
         let allowance = Allowance { left: wanted + spare, ceiling, version, rounds: 0 };
-        self.add_difference(directory, allowance.reservation());
+        self.add_difference(hierarchy, directory, allowance.reservation());
         Ok(allowance)
     }
 
     /// A sixteenth of what a quota leaves free. Further grants get less, so that all of them leave half of it.
-    fn spare_below(&self, quota: InodeId, wanted: Resources, time: WallTime) -> Resources {
-        let reserved = self.use_of(quota).reserved.positive();
-        let own = self.quotas_at(quota, time).into_iter().flatten().next();
+    fn spare_below(
+        &self,
+        hierarchy: Hierarchy<'_>,
+        quota: InodeId,
+        wanted: Resources,
+        time: WallTime,
+    ) -> Resources {
+        let reserved = self.use_of(hierarchy, quota).reserved.positive();
+        let own = self.quotas_at(hierarchy, quota, time).into_iter().flatten().next();
         let [bytes, inodes] =
             own.map(|own| own.plus(wanted + reserved + reserved).free()).unwrap_or_default();
         let spare = Resources {
@@ -279,33 +290,46 @@ impl State {
         spare.positive()
     }
 
-    pub(super) fn add_allowance(&mut self, purpose: Purpose, allowance: &Allowance) {
-        self.end_allowance(purpose);
+    pub(super) fn add_allowance(
+        &mut self,
+        hierarchy: Hierarchy<'_>,
+        purpose: Purpose,
+        allowance: &Allowance,
+    ) {
+        self.end_allowance(hierarchy, purpose);
         self.update_ceiling(purpose.directory, &allowance.ceiling);
         self.allowances.insert(purpose, allowance.clone());
     }
 
     /// Returns what an allowance has left.
-    pub(super) fn end_allowance(&mut self, purpose: Purpose) {
+    pub(super) fn end_allowance(&mut self, hierarchy: Hierarchy<'_>, purpose: Purpose) {
         if let Some(allowance) = self.allowances.remove(&purpose) {
             probe!("an allowance is returned");
-            self.add_difference(purpose.directory, -allowance.reservation());
+            self.add_difference(hierarchy, purpose.directory, -allowance.reservation());
             self.place_use.remove(&purpose.directory);
         }
+    }
+}
+
+impl State {
+    /// Like [`Self::is_satisfied`], but a smaller allowance counts, too. Its ceiling may refuse the change.
+    pub fn is_answered(&self, claim: &Claim) -> bool {
+        self.quotas.is_satisfied(hierarchy!(self), &Claim { wanted: Resources::default(), ..*claim })
     }
 
     /// The allowances that do not last, each with whether the next round ends it.
     pub(super) fn ending_allowances(&self) -> Vec<(Purpose, bool)> {
-        if self.allowances.is_empty() {
+        if self.quotas.allowances.is_empty() {
             return Vec::new();
         }
-        let keeps_none = self.allowances.len() > limit!(KEPT_MAX, 1) || self.owned_slots().next().is_none();
+        let keeps_none =
+            self.quotas.allowances.len() > limit!(KEPT_MAX, 1) || self.owned_slots().next().is_none();
         // The change that waits for a grant may need the others, too.
-        let rounds_max = ROUNDS_MAX + u8::from(self.awaits_grants());
-        let ending = self.allowances.iter().filter_map(|(purpose, allowance)| {
+        let rounds_max = ROUNDS_MAX + u8::from(self.quotas.awaits_grants());
+        let ending = self.quotas.allowances.iter().filter_map(|(purpose, allowance)| {
             let is_over = allowance.rounds >= rounds_max
-                || allowance.version < self.quota_version()
-                || self.owns(purpose.directory);
+                || allowance.version < self.quotas.version()
+                || self.layout.owns(purpose.directory);
             (is_over || keeps_none || !allowance.ceiling.is_empty()).then_some((*purpose, is_over))
         });
         ending.collect()
@@ -316,12 +340,12 @@ impl State {
         let mut renewed = Vec::new();
         for (purpose, is_over) in self.ending_allowances() {
             if is_over {
-                self.end_allowance(purpose);
+                self.quotas.end_allowance(hierarchy!(self), purpose);
             } else {
-                let aged = self.allowances.change(&purpose, |allowance| allowance.rounds += 1);
+                let aged = self.quotas.allowances.change(&purpose, |allowance| allowance.rounds += 1);
                 // A renewal would take the batch that a claim needs.
                 let is_extended = aged.is_some_and(|allowance| allowance.rounds > ROUNDS_MAX);
-                if !is_extended && self.is_below_remote_quota(purpose.directory) {
+                if !is_extended && self.quotas.is_below_remote_quota(purpose.directory) {
                     renewed.push(purpose.directory);
                 }
             }

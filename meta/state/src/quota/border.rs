@@ -15,7 +15,7 @@ use super::ceiling::Ceiling;
 use super::{Claim, Restrictions, Shortage};
 use crate::command::{CommandKind, GroupCommand};
 use crate::store::field::keyed_records;
-use crate::{Amount, Field, State, fields};
+use crate::{Amount, Field, Hierarchy, Quotas, State, fields, hierarchy};
 use mooseng_core::id::{GroupId, InodeId, SLOTS, Slot};
 use mooseng_core::time::WallTime;
 use mooseng_core::{limit, plant, probe};
@@ -137,7 +137,7 @@ impl NewBatches {
     /// Moves what is unsent for a directory into its batch, if there is space.
     fn add(&mut self, state: &mut State, directory: InodeId) -> Option<&mut Batch> {
         let slot = directory.slot();
-        if self.directories_left == 0 || state.has_batch(slot) {
+        if self.directories_left == 0 || state.quotas.has_batch(slot) {
             return None;
         }
         let batch =
@@ -146,7 +146,7 @@ impl NewBatches {
             if batch.differences.len() >= limit!(BATCH_DIRECTORIES_MAX, 1) {
                 return None;
             }
-            let unsent = state.unsent.remove(&(slot, directory));
+            let unsent = state.quotas.unsent.remove(&(slot, directory));
             batch.differences.insert(directory, unsent.map(|unsent| unsent.0).unwrap_or_default());
             self.directories_left -= 1;
         }
@@ -154,44 +154,11 @@ impl NewBatches {
     }
 
     fn finish(self, state: &mut State) {
-        self.batches.into_iter().for_each(|(slot, batch)| _ = state.batches.insert(slot, batch));
+        self.batches.into_iter().for_each(|(slot, batch)| _ = state.quotas.batches.insert(slot, batch));
     }
 }
 
-impl State {
-    pub(crate) fn apply_border(&mut self, command: &BorderCommand, time: WallTime) {
-        match command {
-            BorderCommand::Round { version, count_max } => {
-                self.learn_quota_version(*version);
-                let renewed = self.age_allowances();
-                self.batch_differences(renewed, *count_max as usize);
-            }
-            BorderCommand::Continue { count_max } => self.batch_differences(Vec::new(), *count_max as usize),
-            BorderCommand::Claim(claims) => self.batch_claims(claims),
-            BorderCommand::Deliver { delivery, restrictions } => {
-                _ = self.receive(delivery, restrictions, time)
-            }
-            BorderCommand::Confirm(receipts) => {
-                receipts.0.iter().for_each(|(slot, receipt)| self.confirm(*slot, receipt))
-            }
-            BorderCommand::Announce => self.outdate_allowances(),
-            BorderCommand::Announced { index } => self.end_announcement(*index),
-        }
-    }
-
-    /// Would a round change anything that another group needs?
-    pub fn needs_border_round(&self, version: u64) -> bool {
-        let reaches_border = || self.pending_sums().iter().any(|(at, sum)| !sum.is_zero() && !self.owns(*at));
-        version > self.quota_version()
-            || self.has_sendable_differences()
-            || !self.ending_allowances().is_empty()
-            || !self.slot_table().is_single() && reaches_border()
-    }
-
-    pub fn has_sendable_differences(&self) -> bool {
-        self.sendable(Slot::default()).next().is_some()
-    }
-
+impl Quotas {
     /// Would the totals or a quota be wrong if this group ended now?
     pub fn has_border_work(&self) -> bool {
         self.unpropagated.len() + self.unsent.len() + self.batches.len() + self.allowances.len() > 0
@@ -212,110 +179,55 @@ impl State {
     }
 
     /// The directories with unsent differences that fit into new batches, from a slot on.
-    fn sendable(&self, first: Slot) -> impl Iterator<Item = InodeId> {
+    fn sendable(&self, hierarchy: Hierarchy<'_>, first: Slot) -> impl Iterator<Item = InodeId> {
         let seek = |slot| self.unsent.first_from(&(slot, InodeId::default())).map(|((slot, _), _)| *slot);
         let slots = std::iter::successors(seek(first), move |slot| seek(Slot::new(slot.get() + 1)?));
-        slots.filter(|slot| !self.has_batch(*slot) && !self.is_frozen(*slot)).flat_map(move |slot| {
-            let all = self.unsent.iter_from(&(slot, InodeId::default()));
-            let directories = all.map_while(move |((of, directory), _)| (*of == slot).then_some(*directory));
-            directories.filter(|directory| !self.is_wholly_locked(*directory)).take(BATCH_DIRECTORIES_MAX)
-        })
+        slots
+            .filter(|slot| !self.has_batch(*slot) && !hierarchy.moves.is_frozen(hierarchy.layout, *slot))
+            .flat_map(move |slot| {
+                let all = self.unsent.iter_from(&(slot, InodeId::default()));
+                let directories =
+                    all.map_while(move |((of, directory), _)| (*of == slot).then_some(*directory));
+                directories
+                    .filter(|directory| !hierarchy.transactions.is_wholly_locked(*directory))
+                    .take(BATCH_DIRECTORIES_MAX)
+            })
     }
 
-    fn batch_differences(&mut self, renewed: Vec<InodeId>, count_max: usize) {
-        self.propagate_all();
-        // Each entry begins at another slot, so that busy ones cannot starve the rest.
-        let first =
-            Slot::new((self.applied().wrapping_mul(2_531) % u64::from(SLOTS)) as u16).unwrap_or_default();
-        let changed =
-            Vec::from_iter(self.sendable(first).chain(self.sendable(Slot::default())).take(count_max));
-        let mut batches = NewBatches::new(count_max);
-        for directory in changed.into_iter().chain(renewed) {
-            batches.add(self, directory);
-        }
-        batches.finish(self);
-    }
-
-    /// Can a claim go into a batch now? A border in this group's own slots ends soon, and needs none.
-    pub fn may_claim(&self, claim: &Claim) -> bool {
-        !self.is_satisfied(claim)
-            && !self.owns(claim.directory())
-            && !self.has_batch(claim.directory().slot())
-    }
-
-    fn batch_claims(&mut self, claims: &[Claim]) {
-        let claims = Vec::from_iter(claims.iter().filter(|claim| self.may_claim(claim)));
-        claims.iter().for_each(|claim| self.end_allowance(claim.purpose));
-        self.propagate_all();
-        let mut batches = NewBatches::new(claims.len());
-        for claim in claims {
-            if let Some(batch) = batches.add(self, claim.directory()) {
-                batch.claims.push(*claim);
-            }
-        }
-        batches.finish(self);
-    }
-
-    /// For each receiving group, the batches of these slots, as far as they fit into `count_max` directories.
-    pub fn deliveries(
-        &self,
-        slots: impl IntoIterator<Item = Slot>,
-        count_max: usize,
-    ) -> Vec<(GroupId, Delivery)> {
-        let mut by_group: BTreeMap<GroupId, (usize, BTreeMap<Slot, Batch>)> = BTreeMap::new();
-        for slot in slots {
-            let Some(batch) = self.batches.get(&slot) else { continue };
-            let (count, batches) = by_group.entry(self.ownership(slot).group).or_default();
-            *count += batch.differences.len();
-            if *count <= count_max || batches.is_empty() {
-                batches.insert(slot, batch.clone());
-            }
-        }
-        let delivery = |batches| Delivery { sender: self.group(), version: self.quota_version(), batches };
-        by_group.into_iter().map(|(group, (_, batches))| (group, delivery(batches))).collect()
-    }
-
-    fn accepts_batch(&self, slot: Slot, batch: &Batch, sender: GroupId) -> bool {
+    fn accepts_batch(&self, hierarchy: Hierarchy<'_>, slot: Slot, batch: &Batch, sender: GroupId) -> bool {
         let is_new =
             self.receipts.get(&receipt_key(slot, sender)).is_none_or(|last| last.number < batch.number);
-        self.owns_slot(slot) && !self.is_frozen(slot) && plant!("border-batch-counted-twice", is_new, true)
+        hierarchy.layout.owns_slot(slot)
+            && !hierarchy.moves.is_frozen(hierarchy.layout, slot)
+            && plant!("border-batch-counted-twice", is_new, true)
     }
 
-    /// Would a delivery change this state?
-    pub fn is_news(&self, delivery: &Delivery) -> bool {
-        delivery.batches.iter().any(|(slot, batch)| self.accepts_batch(*slot, batch, delivery.sender))
-    }
-
-    /// What this group lacks to grant all claims of a delivery.
-    pub fn shortages_for(
-        mut self,
+    fn receive(
+        &mut self,
+        hierarchy: Hierarchy<'_>,
         delivery: &Delivery,
         restrictions: &Restrictions,
         time: WallTime,
     ) -> Vec<Shortage> {
-        if delivery.batches.values().all(|batch| batch.claims.is_empty()) {
-            return Vec::new();
-        }
-        self.receive(delivery, restrictions, time)
-    }
-
-    fn receive(&mut self, delivery: &Delivery, restrictions: &Restrictions, time: WallTime) -> Vec<Shortage> {
         self.learn_quota_version(delivery.version);
         let mut shortages = Vec::new();
         for (&slot, batch) in &delivery.batches {
-            if !self.accepts_batch(slot, batch, delivery.sender) {
+            if !self.accepts_batch(hierarchy, slot, batch, delivery.sender) {
                 continue;
             }
             probe!("a difference crosses a border");
-            batch.differences.iter().for_each(|(directory, amount)| self.add_difference(*directory, *amount));
+            batch
+                .differences
+                .iter()
+                .for_each(|(directory, amount)| self.add_difference(hierarchy, *directory, *amount));
             let mut receipt = Receipt { number: batch.number, ..Receipt::default() };
             for claim in &batch.claims {
                 self.learn_of_quotas();
-                let granted = self.grant_allowance(*claim, restrictions, time, &mut shortages);
+                let granted = self.grant_allowance(hierarchy, *claim, restrictions, time, &mut shortages);
                 receipt.grants.extend(granted.map(|allowance| (claim.purpose, allowance)));
             }
             for &directory in batch.differences.keys() {
-                let ceiling = self.ceiling(directory, time).unwrap_or_default();
+                let ceiling = self.ceiling(hierarchy, directory, time).unwrap_or_default();
                 if !ceiling.is_empty()
                     && receipt.grants.iter().all(|(purpose, _)| purpose.directory != directory)
                 {
@@ -345,28 +257,31 @@ impl State {
         receipts
     }
 
-    fn confirm(&mut self, slot: Slot, receipt: &Receipt) {
+    fn confirm(&mut self, hierarchy: Hierarchy<'_>, slot: Slot, receipt: &Receipt) {
         let is_awaited = self.batches.get(&slot).is_some_and(|batch| batch.number == receipt.number);
         if is_awaited && let Some(batch) = self.batches.remove(&slot) {
             batch.differences.keys().for_each(|directory| _ = self.place_use.remove(directory));
         }
         if plant!("quota-allowance-spent-twice", is_awaited, true) {
-            receipt.grants.iter().for_each(|(purpose, allowance)| self.add_allowance(*purpose, allowance));
+            receipt
+                .grants
+                .iter()
+                .for_each(|(purpose, allowance)| self.add_allowance(hierarchy, *purpose, allowance));
             receipt.ceilings.iter().for_each(|(directory, ceiling)| self.update_ceiling(*directory, ceiling));
         }
     }
 
     /// Adds to a directory what has reached it while it was a border. Rounds skip locked directories, so the attempts
     /// of a rename could otherwise hold back the returned allowances for which it waits.
-    pub(super) fn take_back_unsent(&mut self, directory: InodeId) {
+    pub(super) fn take_back_unsent(&mut self, hierarchy: Hierarchy<'_>, directory: InodeId) {
         let slot = directory.slot();
         // A returned share must not overtake what its allowance has paid for.
         let is_sent = self.batches.get(&slot).is_some_and(|batch| batch.differences.contains_key(&directory));
         if !is_sent
-            && !self.is_border(directory)
+            && !hierarchy.is_border(directory)
             && let Some(unsent) = self.unsent.remove(&(slot, directory))
         {
-            self.add_difference(directory, unsent.0);
+            self.add_difference(hierarchy, directory, unsent.0);
         }
     }
 
@@ -376,5 +291,125 @@ impl State {
         let unsent = self.unsent.get(&(slot, border)).map(|unsent| unsent.0);
         let sent = self.batches.get(&slot).and_then(|batch| batch.differences.get(&border).copied());
         unsent.unwrap_or_default() + sent.unwrap_or_default()
+    }
+}
+
+impl State {
+    pub(crate) fn apply_border(&mut self, command: &BorderCommand, time: WallTime) {
+        match command {
+            BorderCommand::Round { version, count_max } => {
+                self.quotas.learn_quota_version(*version);
+                let renewed = self.age_allowances();
+                self.batch_differences(renewed, *count_max as usize);
+            }
+            BorderCommand::Continue { count_max } => self.batch_differences(Vec::new(), *count_max as usize),
+            BorderCommand::Claim(claims) => self.batch_claims(claims),
+            BorderCommand::Deliver { delivery, restrictions } => {
+                _ = self.quotas.receive(hierarchy!(self), delivery, restrictions, time)
+            }
+            BorderCommand::Confirm(receipts) => receipts
+                .0
+                .iter()
+                .for_each(|(slot, receipt)| self.quotas.confirm(hierarchy!(self), *slot, receipt)),
+            BorderCommand::Announce => self.quotas.outdate_allowances(&self.layout, &self.scalars),
+            BorderCommand::Announced { index } => self.quotas.end_announcement(*index),
+        }
+    }
+
+    /// Would a round change anything that another group needs?
+    pub fn needs_border_round(&self, version: u64) -> bool {
+        let reaches_border = || {
+            self.quotas
+                .pending_sums(hierarchy!(self))
+                .iter()
+                .any(|(at, sum)| !sum.is_zero() && !self.layout.owns(*at))
+        };
+        version > self.quotas.version()
+            || self.has_sendable_differences()
+            || !self.ending_allowances().is_empty()
+            || !self.layout.slot_table().is_single() && reaches_border()
+    }
+
+    pub fn has_sendable_differences(&self) -> bool {
+        self.quotas.sendable(hierarchy!(self), Slot::default()).next().is_some()
+    }
+
+    fn batch_differences(&mut self, renewed: Vec<InodeId>, count_max: usize) {
+        self.quotas.propagate_all(hierarchy!(self));
+        // Each entry begins at another slot, so that busy ones cannot starve the rest.
+        let first =
+            Slot::new((self.applied().wrapping_mul(2_531) % u64::from(SLOTS)) as u16).unwrap_or_default();
+        let changed = Vec::from_iter(
+            self.quotas
+                .sendable(hierarchy!(self), first)
+                .chain(self.quotas.sendable(hierarchy!(self), Slot::default()))
+                .take(count_max),
+        );
+        let mut batches = NewBatches::new(count_max);
+        for directory in changed.into_iter().chain(renewed) {
+            batches.add(self, directory);
+        }
+        batches.finish(self);
+    }
+
+    /// Can a claim go into a batch now? A border in this group's own slots ends soon, and needs none.
+    pub fn may_claim(&self, claim: &Claim) -> bool {
+        !self.quotas.is_satisfied(hierarchy!(self), claim)
+            && !self.layout.owns(claim.directory())
+            && !self.quotas.has_batch(claim.directory().slot())
+    }
+
+    fn batch_claims(&mut self, claims: &[Claim]) {
+        let claims = Vec::from_iter(claims.iter().filter(|claim| self.may_claim(claim)));
+        claims.iter().for_each(|claim| self.quotas.end_allowance(hierarchy!(self), claim.purpose));
+        self.quotas.propagate_all(hierarchy!(self));
+        let mut batches = NewBatches::new(claims.len());
+        for claim in claims {
+            if let Some(batch) = batches.add(self, claim.directory()) {
+                batch.claims.push(*claim);
+            }
+        }
+        batches.finish(self);
+    }
+
+    /// For each receiving group, the batches of these slots, as far as they fit into `count_max` directories.
+    pub fn deliveries(
+        &self,
+        slots: impl IntoIterator<Item = Slot>,
+        count_max: usize,
+    ) -> Vec<(GroupId, Delivery)> {
+        let mut by_group: BTreeMap<GroupId, (usize, BTreeMap<Slot, Batch>)> = BTreeMap::new();
+        for slot in slots {
+            let Some(batch) = self.quotas.batches.get(&slot) else { continue };
+            let (count, batches) = by_group.entry(self.layout.ownership(slot).group).or_default();
+            *count += batch.differences.len();
+            if *count <= count_max || batches.is_empty() {
+                batches.insert(slot, batch.clone());
+            }
+        }
+        let delivery =
+            |batches| Delivery { sender: self.layout.group(), version: self.quotas.version(), batches };
+        by_group.into_iter().map(|(group, (_, batches))| (group, delivery(batches))).collect()
+    }
+
+    /// Would a delivery change this state?
+    pub fn is_news(&self, delivery: &Delivery) -> bool {
+        delivery
+            .batches
+            .iter()
+            .any(|(slot, batch)| self.quotas.accepts_batch(hierarchy!(self), *slot, batch, delivery.sender))
+    }
+
+    /// What this group lacks to grant all claims of a delivery.
+    pub fn shortages_for(
+        mut self,
+        delivery: &Delivery,
+        restrictions: &Restrictions,
+        time: WallTime,
+    ) -> Vec<Shortage> {
+        if delivery.batches.values().all(|batch| batch.claims.is_empty()) {
+            return Vec::new();
+        }
+        self.quotas.receive(hierarchy!(self), delivery, restrictions, time)
     }
 }

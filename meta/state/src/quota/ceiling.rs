@@ -1,7 +1,7 @@
 //! Ceilings: the quotas at and above a directory, in whichever group, each with its limits and its use.
 
 use super::amount::{Resources, saturated};
-use crate::{Claim, State, fields};
+use crate::{Claim, Hierarchy, Quotas, State, fields, hierarchy};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Limit, LimitUse};
 use mooseng_core::plant;
@@ -68,14 +68,19 @@ impl QuotaUse {
     }
 }
 
-impl State {
+impl Quotas {
     /// A place's own quota, or the ceiling of a border. `None` for a border without an allowance.
-    pub(super) fn quotas_at(&self, place: InodeId, time: WallTime) -> Option<Ceiling> {
-        if self.is_border(place) {
+    pub(super) fn quotas_at(
+        &self,
+        hierarchy: Hierarchy<'_>,
+        place: InodeId,
+        time: WallTime,
+    ) -> Option<Ceiling> {
+        if hierarchy.is_border(place) {
             let reported = self.reported_ceiling(place)?.iter();
-            return Some(reported.map(|quota| quota.plus(self.use_of(place).used())).collect());
+            return Some(reported.map(|quota| quota.plus(self.use_of(hierarchy, place).used())).collect());
         }
-        let quota = self.quota(place)?;
+        let quota = self.get(place)?;
         let unused = |limit, end: Option<WallTime>| {
             // Without a grace period, a clock that steps back must not create one.
             let is_grace_over = quota.limits.grace_seconds == 0 || end.is_some_and(|end| end <= time);
@@ -83,32 +88,44 @@ impl State {
         };
         let bytes = unused(quota.limits.bytes, quota.bytes_grace_end);
         let inodes = unused(quota.limits.inodes, quota.inodes_grace_end);
-        Some(vec![QuotaUse { directory: place, bytes, inodes }.plus(self.use_of(place).used())])
+        Some(vec![QuotaUse { directory: place, bytes, inodes }.plus(self.use_of(hierarchy, place).used())])
     }
 
     /// An error is the border for which this group lacks an allowance.
-    pub(super) fn ceiling(&mut self, directory: InodeId, time: WallTime) -> Result<Ceiling, InodeId> {
+    pub(super) fn ceiling(
+        &mut self,
+        hierarchy: Hierarchy<'_>,
+        directory: InodeId,
+        time: WallTime,
+    ) -> Result<Ceiling, InodeId> {
         let mut ceiling = Vec::new();
-        for place in self.places_over(directory) {
-            ceiling.extend(self.quotas_at(place, time).ok_or(place)?);
+        for place in self.places_over(hierarchy, directory) {
+            ceiling.extend(self.quotas_at(hierarchy, place, time).ok_or(place)?);
         }
         Ok(ceiling)
     }
+}
 
+impl State {
     /// The places over a directory or over the names of a file, each with its quotas if they are known.
     fn known_quotas(&self, inode: InodeId) -> Vec<(InodeId, Option<Ceiling>)> {
-        if !self.has_quotas() || self.inodes.get(&inode).is_none() {
+        if !self.quotas.has_any() || self.namespace.inodes().get(&inode).is_none() {
             return Vec::new();
         }
         // Only a copy may fill its caches.
         let mut state = self.clone();
         let nearest = match inode.kind() {
-            IdKind::Directory => vec![(state.nearest_place(inode), Default::default())],
-            IdKind::File => state.gains_of_growth(inode, 0),
+            IdKind::Directory => {
+                vec![(state.quotas.nearest_place(hierarchy!(state), inode), Default::default())]
+            }
+            IdKind::File => state.quotas.gains_of_growth(hierarchy!(state), inode, 0),
         };
-        let places = state.with_outer_places(&nearest);
-        state.cache_use(places.iter().map(|(place, _)| *place));
-        places.into_iter().map(|(place, _)| (place, state.quotas_at(place, self.time()))).collect()
+        let places = state.quotas.with_outer_places(hierarchy!(state), &nearest);
+        state.quotas.cache_use(hierarchy!(state), places.iter().map(|(place, _)| *place));
+        places
+            .into_iter()
+            .map(|(place, _)| (place, state.quotas.quotas_at(hierarchy!(state), place, self.time())))
+            .collect()
     }
 
     pub(super) fn known_ceiling(&self, inode: InodeId) -> Ceiling {

@@ -3,7 +3,7 @@
 use super::border::{Batch, Receipt};
 use super::totals::with_ancestors;
 use super::with_use;
-use crate::{Amount, State};
+use crate::{Amount, State, hierarchy};
 use mooseng_core::id::{GroupId, IdKind, InodeId, Slot};
 use mooseng_core::namespace::Quota;
 use mooseng_core::namespace::rules::links::NameChange;
@@ -13,7 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Finds the state that has an inode.
 fn position(states: &[State], inode: InodeId) -> Option<usize> {
     let slot = inode.slot();
-    states.iter().position(|state| state.owns_slot(slot) && state.inodes.get(&inode).is_some())
+    states
+        .iter()
+        .position(|state| state.layout.owns_slot(slot) && state.namespace.inodes().get(&inode).is_some())
 }
 
 #[derive(Default)]
@@ -29,31 +31,38 @@ impl Sums {
 /// Makes all totals and the names that files record anew, for all groups of a new generation. They have no intents
 /// and no delegations. No orphan is open, so none counts.
 pub fn count_again(states: &mut [State]) {
-    let has_quotas = states.iter().any(|state| !state.quotas.is_empty());
+    let has_quotas = states.iter().any(|state| !state.quotas.records.is_empty());
     states.iter_mut().for_each(State::forget_all_totals);
     let mut sums = Sums::default();
-    for entries in Vec::from_iter(states.iter().map(|state| state.entries.clone())) {
+    for entries in Vec::from_iter(states.iter().map(|state| state.namespace.entries().clone())) {
         for (key, entry) in entries.iter() {
             let Some(owner) = position(states, entry.inode()) else { continue };
-            sums.add(key.directory, states[owner].weight(entry.inode()));
+            sums.add(key.directory, states[owner].quotas.weight(&states[owner].namespace, entry.inode()));
             states[owner].record_name(NameChange::added(key.directory, entry.inode()));
         }
     }
-    for (&directory, record) in states.iter().flat_map(|state| state.inodes.iter()) {
+    for (&directory, record) in states.iter().flat_map(|state| state.namespace.inodes().iter()) {
         if record.is_directory() && record.xattr_kib > 0 {
             sums.add(directory, Amount::growth(record.charged_bytes().into(), 1));
         }
     }
-    let parent_of = |at| states[position(states, at)?].parent_of(at);
+    let parent_of = |at| {
+        let state = &states[position(states, at)?];
+        state.quotas.parent_of(hierarchy!(state), at)
+    };
     for (directory, total) in with_ancestors(&Vec::from_iter(sums.0), parent_of) {
-        position(states, directory)
-            .into_iter()
-            .for_each(|owner| states[owner].add_propagated(directory, total));
+        position(states, directory).into_iter().for_each(|owner| {
+            states[owner].quotas.add_propagated(hierarchy!(states[owner]), directory, total)
+        });
     }
     for state in states {
-        state.learn_quota_version(has_quotas.into());
-        state.quotas.iter().for_each(|(directory, _)| _ = state.charged_quotas.insert(*directory, ()));
-        state.update_grace_periods(state.time());
+        state.quotas.learn_quota_version(has_quotas.into());
+        state
+            .quotas
+            .records
+            .iter()
+            .for_each(|(directory, _)| _ = state.quotas.charged_quotas.insert(*directory, ()));
+        state.quotas.update_grace_periods(hierarchy!(state), state.time());
     }
 }
 
@@ -72,12 +81,13 @@ pub struct TotalsCheck {
 
 impl TotalsCheck {
     pub fn add(&mut self, state: &State) {
-        for (directory, _, file) in state.names().filter(|(.., inode)| inode.kind() == IdKind::File) {
+        for (directory, _, file) in state.namespace.names().filter(|(.., inode)| inode.kind() == IdKind::File)
+        {
             self.count_names(file, directory, 1);
         }
-        for (&inode, record) in state.inodes.iter() {
+        for (&inode, record) in state.namespace.inodes().iter() {
             if record.is_directory() && self.directories.insert(inode) && record.parent() != inode {
-                self.left.add(record.parent(), state.weight(inode));
+                self.left.add(record.parent(), state.quotas.weight(&state.namespace, inode));
             }
             if record.is_directory() {
                 self.left.add(inode, Amount::growth(record.charged_bytes().into(), 1));
@@ -85,27 +95,36 @@ impl TotalsCheck {
             if let Some(directory) = record.orphaned_in() {
                 self.left.add(directory, Amount::orphan(record.charged_bytes()));
             }
-            for (directory, count) in state.names_of(inode) {
+            for (directory, count) in state.quotas.names_of(&state.namespace, inode) {
                 self.count_names(inode, directory, -i64::from(count));
                 (0..count).for_each(|_| self.left.add(directory, Amount::of(record)));
             }
         }
-        for (&directory, removed) in state.removed_directories.iter() {
+        for (&directory, removed) in state.quotas.removed_directories.iter() {
             if self.directories.insert(directory) {
-                self.left.add(removed.parent, state.total_of(directory));
+                self.left.add(removed.parent, state.quotas.total_of(directory));
             }
         }
         let left = &mut self.left;
-        state.allowances.iter().for_each(|(purpose, held)| left.add(purpose.directory, held.reservation()));
-        state.delegations.iter().for_each(|(at, held)| left.add(*at, held.credit.reserved()));
-        state.totals.iter().for_each(|(at, total)| left.add(*at, -total.0));
-        state.uncounted_growth().for_each(|(at, amount)| left.add(at, -amount));
-        state.unpropagated.iter().for_each(|(at, amount)| left.add(*at, -amount.0));
-        state.unsent.iter().for_each(|((_, at), amount)| left.add(*at, -amount.0));
-        self.batches
-            .extend(state.batches.iter().map(|(slot, batch)| ((*slot, state.group()), batch.clone())));
+        state
+            .quotas
+            .allowances
+            .iter()
+            .for_each(|(purpose, held)| left.add(purpose.directory, held.reservation()));
+        state.delegations.records().iter().for_each(|(at, held)| left.add(*at, held.credit.reserved()));
+        state.quotas.totals.iter().for_each(|(at, total)| left.add(*at, -total.0));
+        state.quotas.uncounted_growth(&state.namespace).for_each(|(at, amount)| left.add(at, -amount));
+        state.quotas.unpropagated.iter().for_each(|(at, amount)| left.add(*at, -amount.0));
+        state.quotas.unsent.iter().for_each(|((_, at), amount)| left.add(*at, -amount.0));
+        self.batches.extend(
+            state.quotas.batches.iter().map(|(slot, batch)| ((*slot, state.layout.group()), batch.clone())),
+        );
         self.receipts.extend(
-            state.receipts.iter().map(|((at, sender), receipt)| ((at.slot(), *sender), receipt.clone())),
+            state
+                .quotas
+                .receipts
+                .iter()
+                .map(|((at, sender), receipt)| ((at.slot(), *sender), receipt.clone())),
         );
     }
 
@@ -139,7 +158,9 @@ impl TotalsCheck {
 pub fn check_sums(states: &[&State]) -> Result<(), String> {
     let mut check = TotalsCheck::default();
     for mut state in states.iter().copied().cloned() {
-        for (intent, commit) in states.iter().flat_map(|coordinator| coordinator.commit_records()) {
+        for (intent, commit) in
+            states.iter().flat_map(|coordinator| coordinator.transactions.commit_records())
+        {
             state.resolve(intent, Some(commit));
         }
         check.add(&state);
@@ -149,50 +170,64 @@ pub fn check_sums(states: &[&State]) -> Result<(), String> {
 
 impl State {
     fn forget_all_totals(&mut self) {
-        for file in Vec::from_iter(self.inodes.iter().map(|(inode, _)| *inode)) {
-            self.inodes.change(&file, |record| record.set_named_in(None));
+        for file in Vec::from_iter(self.namespace.inodes().iter().map(|(inode, _)| *inode)) {
+            self.namespace.change_inode(&file, |record| record.set_named_in(None));
         }
-        self.totals = Default::default();
-        self.removed_directories = Default::default();
-        self.further_names.clone().iter().for_each(|(key, _)| _ = self.further_names.remove(key));
-        self.receipts = Default::default();
-        self.unpropagated = Default::default();
-        self.recounts = Default::default();
-        self.unsent = Default::default();
-        self.batches = Default::default();
-        self.allowances = Default::default();
-        self.quota_version = Default::default();
-        self.clear_quota_caches();
+        self.quotas.totals = Default::default();
+        self.quotas.removed_directories = Default::default();
+        self.quotas
+            .further_names
+            .clone()
+            .iter()
+            .for_each(|(key, _)| _ = self.quotas.further_names.remove(key));
+        self.quotas.receipts = Default::default();
+        self.quotas.unpropagated = Default::default();
+        self.quotas.recounts = Default::default();
+        self.quotas.unsent = Default::default();
+        self.quotas.batches = Default::default();
+        self.quotas.allowances = Default::default();
+        self.quotas.quota_version = Default::default();
+        self.quotas.clear_caches();
     }
 
     /// Checks what one group can know about its totals and quotas.
     pub(crate) fn check_totals(&self) -> Result<(), String> {
-        if self.slot_table().is_single() {
+        if self.layout.slot_table().is_single() {
             check_sums(&[self])?;
         }
-        for (&file, record) in self.inodes.iter().filter(|(_, record)| !record.is_directory()) {
-            let names: u32 = self.names_of(file).map(|(_, count)| count).sum();
+        for (&file, record) in self.namespace.inodes().iter().filter(|(_, record)| !record.is_directory()) {
+            let names: u32 = self.quotas.names_of(&self.namespace, file).map(|(_, count)| count).sum();
             if names != u32::from(record.links).saturating_add(self.surplus_links(file)) {
                 return Err(format!("{file} records {names} names, and has {} links", record.links));
             }
         }
-        let mut removed = self.removed_directories.iter().map(|(at, _)| *at);
-        if let Some(directory) = removed.find(|at| self.inodes.contains(at) || self.total_of(*at).is_zero()) {
+        let mut removed = self.quotas.removed_directories.iter().map(|(at, _)| *at);
+        if let Some(directory) =
+            removed.find(|at| self.namespace.inodes().contains(at) || self.quotas.total_of(*at).is_zero())
+        {
             return Err(format!("{directory} is kept as a removed directory without need"));
         }
-        let with_totals =
-            self.totals.iter().map(|(at, _)| *at).filter(|at| self.former_parent(*at).is_none());
-        let mut directories = with_totals.chain(self.quotas.iter().map(|(at, _)| *at));
-        if let Some(inode) = directories.find(|at| self.directory(*at).is_err()) {
+        let with_totals = self
+            .quotas
+            .totals
+            .iter()
+            .map(|(at, _)| *at)
+            .filter(|at| self.quotas.former_parent(*at).is_none());
+        let mut directories = with_totals.chain(self.quotas.records.iter().map(|(at, _)| *at));
+        if let Some(inode) = directories.find(|at| self.namespace.directory(*at).is_err()) {
             return Err(format!("{inode} has a total or a quota, and is no directory"));
         }
-        if let Some((file, _)) = self.orphan_limits.iter().find(|(file, _)| !self.is_orphan(**file)) {
+        if let Some((file, _)) =
+            self.quotas.orphan_limits.iter().find(|(file, _)| !self.namespace.is_orphan(**file))
+        {
             return Err(format!("{file} has the limit of an orphan and is none"));
         }
         self.check_quota_caches()?;
         let running = |quota: &Quota| [quota.bytes_grace_end.is_some(), quota.inodes_grace_end.is_some()];
-        for (&directory, quota) in self.quotas.iter().filter(|(at, _)| !self.is_border(**at)) {
-            let used = self.use_of(directory).used().limited();
+        for (&directory, quota) in
+            self.quotas.records.iter().filter(|(at, _)| !hierarchy!(self).is_border(**at))
+        {
+            let used = self.quotas.use_of(hierarchy!(self), directory).used().limited();
             if running(quota) != running(&with_use(*quota, used, WallTime(0))) {
                 return Err(format!("the grace periods of {directory} do not match its totals"));
             }

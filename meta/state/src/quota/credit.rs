@@ -5,7 +5,7 @@
 
 use super::amount::{Resources, saturated};
 use super::{Claim, Restrictions};
-use crate::{Amount, State, fields};
+use crate::{Amount, Hierarchy, Quotas, State, fields, hierarchy};
 use mooseng_core::delegation::{CREDIT_MAX, Credit};
 use mooseng_core::id::InodeId;
 use mooseng_core::plant;
@@ -73,45 +73,26 @@ impl DirectoryCredit {
     }
 }
 
-impl State {
+impl Quotas {
     fn reserves_credit(&self) -> bool {
-        self.has_quotas() && counts_credits()
-    }
-
-    pub(crate) fn refill_credit(
-        &mut self,
-        directory: InodeId,
-        credit: &mut DirectoryCredit,
-        restrictions: &Restrictions,
-        time: WallTime,
-    ) {
-        let goal = if self.reserves_credit() { CREDIT_MAX } else { UNRESERVED_MAX };
-        if credit.missing(goal).is_none() || self.is_credit_outdated(credit) {
-            return;
-        }
-        if !self.reserves_credit() {
-            credit.left = goal;
-        } else if self.is_spare(directory) {
-            // Its quotas are not known yet. The batch that makes the directory brings its credit.
-        } else if let Some(refilled) = self.obtain_credit(directory, credit, restrictions, time) {
-            self.add_difference(directory, refilled.reserved() + -credit.reserved());
-            *credit = refilled;
-        }
+        self.has_any() && counts_credits()
     }
 
     /// Below a border, it pays from the group's allowance. It never claims one: the next synchronous change does.
     fn obtain_credit(
         &mut self,
+        hierarchy: Hierarchy<'_>,
         directory: InodeId,
         credit: &DirectoryCredit,
         restrictions: &Restrictions,
         time: WallTime,
     ) -> Option<DirectoryCredit> {
-        let quotas =
-            BTreeSet::from_iter(self.ceiling(directory, time).ok()?.iter().map(|quota| quota.directory));
+        let quotas = BTreeSet::from_iter(
+            self.ceiling(hierarchy, directory, time).ok()?.iter().map(|quota| quota.directory),
+        );
         if quotas.len() > QUOTAS_MAX
             || !quotas.is_disjoint(&restrictions.scarce)
-            || self.may_be_below(directory, &restrictions.moving, &mut BTreeMap::new())
+            || self.may_be_below(hierarchy, directory, &restrictions.moving, &mut BTreeMap::new())
         {
             return None;
         }
@@ -119,12 +100,12 @@ impl State {
             credit.reservation.as_ref().map_or(0, |reservation| reservation.refills.saturating_add(1));
         let shift = if quotas.is_empty() { 0 } else { DOUBLINGS.saturating_sub(refills) };
         let goal = Credit { bytes: CREDIT_MAX.bytes >> shift, inodes: CREDIT_MAX.inodes >> shift };
-        let places = self.places_over(directory);
+        let places = self.places_over(hierarchy, directory);
         let mut added = credit.missing(goal)?;
         for place in &places {
-            added = self.within_quotas(*place, added, time)?;
+            added = self.within_quotas(hierarchy, *place, added, time)?;
         }
-        let border = places.last().copied().filter(|place| self.is_border(*place));
+        let border = places.last().copied().filter(|place| hierarchy.is_border(*place));
         if let Some(border) = border {
             let left = self.current_allowance(border).filter(|left| left.covers(Resources::SHARE))?;
             added = added.at_most(left.half());
@@ -134,57 +115,71 @@ impl State {
         }
         if let Some(border) = border {
             let share = if credit.reservation.is_none() { Resources::SHARE } else { Resources::default() };
-            self.pay(&[Claim::for_growth(border, added + share)]);
+            self.pay(hierarchy, &[Claim::for_growth(border, added + share)]);
         }
         let [bytes, inodes] = (resources(credit.left) + added).limited().map(saturated);
-        let reservation = Reservation { version: self.quota_version(), quotas, refills };
+        let reservation = Reservation { version: self.version(), quotas, refills };
         Some(DirectoryCredit { left: Credit { bytes, inodes }, reservation: Some(reservation) })
     }
 
     /// At most a sixteenth of what the quotas of a place leave free, below soft limits too. Further grants get less, so
     /// that all of them leave half of it.
-    fn within_quotas(&self, place: InodeId, mut wanted: Resources, time: WallTime) -> Option<Resources> {
-        let reserved =
-            if self.is_border(place) { Resources::default() } else { self.use_of(place).reserved.positive() };
-        for quota in self.quotas_at(place, time)? {
+    fn within_quotas(
+        &self,
+        hierarchy: Hierarchy<'_>,
+        place: InodeId,
+        mut wanted: Resources,
+        time: WallTime,
+    ) -> Option<Resources> {
+        let reserved = if hierarchy.is_border(place) {
+            Resources::default()
+        } else {
+            self.use_of(hierarchy, place).reserved.positive()
+        };
+        for quota in self.quotas_at(hierarchy, place, time)? {
             let [bytes, inodes] = quota.plus(reserved + reserved).free_without_grace();
             wanted = wanted.at_most(resources(Credit { bytes: bytes / 16, inodes: inodes / 16 }));
         }
         Some(wanted)
     }
 
-    pub(crate) fn lower_credit(&mut self, directory: InodeId, credit: &mut DirectoryCredit, left: Credit) {
+    pub(crate) fn lower_credit(
+        &mut self,
+        hierarchy: Hierarchy<'_>,
+        directory: InodeId,
+        credit: &mut DirectoryCredit,
+        left: Credit,
+    ) {
         let before = credit.reserved();
         credit.left = left;
         if credit.reserved() != before {
-            self.add_difference(directory, credit.reserved() + -before);
+            self.add_difference(hierarchy, directory, credit.reserved() + -before);
         }
     }
 
-    pub(crate) fn return_credit(&mut self, directory: InodeId, credit: &DirectoryCredit) {
+    pub(crate) fn return_credit(
+        &mut self,
+        hierarchy: Hierarchy<'_>,
+        directory: InodeId,
+        credit: &DirectoryCredit,
+    ) {
         if credit.reservation.is_some() {
-            self.add_difference(directory, -credit.reserved());
+            self.add_difference(hierarchy, directory, -credit.reserved());
         }
     }
 
     /// May there be a quota that has not limited this credit?
     pub(crate) fn is_credit_outdated(&self, credit: &DirectoryCredit) -> bool {
         match &credit.reservation {
-            Some(reservation) => reservation.version < self.quota_version(),
+            Some(reservation) => reservation.version < self.version(),
             None => credit.is_unreserved() && self.reserves_credit(),
         }
-    }
-
-    /// The directories with reserved credit that are, or may be, at or below one of `tops`.
-    pub(crate) fn reservations_below(&self, tops: &BTreeSet<InodeId>) -> Vec<InodeId> {
-        let mut known = BTreeMap::new();
-        let reserved = self.delegations.iter().filter(|(_, held)| held.credit.reservation.is_some());
-        reserved.map(|(at, _)| *at).filter(|at| self.may_be_below(*at, tops, &mut known)).collect()
     }
 
     /// Any directory outside volumes may be above a border. `known` has the results of earlier climbs.
     fn may_be_below(
         &self,
+        hierarchy: Hierarchy<'_>,
         directory: InodeId,
         tops: &BTreeSet<InodeId>,
         known: &mut BTreeMap<InodeId, bool>,
@@ -196,7 +191,7 @@ impl State {
         let mut next = Some(directory);
         let is_below = loop {
             let Some(at) = next else { break false };
-            if tops.contains(&at) || self.is_border(at) {
+            if tops.contains(&at) || hierarchy.is_border(at) {
                 break true;
             }
             if let Some(is_below) = known.get(&at) {
@@ -205,9 +200,45 @@ impl State {
             // This also ends a cycle.
             known.insert(at, false);
             path.push(at);
-            next = self.parent_of(at);
+            next = self.parent_of(hierarchy, at);
         };
         known.extend(path.into_iter().map(|at| (at, is_below)));
         is_below
+    }
+}
+
+impl State {
+    pub(crate) fn refill_credit(
+        &mut self,
+        directory: InodeId,
+        credit: &mut DirectoryCredit,
+        restrictions: &Restrictions,
+        time: WallTime,
+    ) {
+        let goal = if self.quotas.reserves_credit() { CREDIT_MAX } else { UNRESERVED_MAX };
+        if credit.missing(goal).is_none() || self.quotas.is_credit_outdated(credit) {
+            return;
+        }
+        if !self.quotas.reserves_credit() {
+            credit.left = goal;
+        } else if self.delegations.is_spare(directory) {
+            // Its quotas are not known yet. The batch that makes the directory brings its credit.
+        } else if let Some(refilled) =
+            self.quotas.obtain_credit(hierarchy!(self), directory, credit, restrictions, time)
+        {
+            self.quotas.add_difference(hierarchy!(self), directory, refilled.reserved() + -credit.reserved());
+            *credit = refilled;
+        }
+    }
+
+    /// The directories with reserved credit that are, or may be, at or below one of `tops`.
+    pub(crate) fn reservations_below(&self, tops: &BTreeSet<InodeId>) -> Vec<InodeId> {
+        let mut known = BTreeMap::new();
+        let reserved =
+            self.delegations.records().iter().filter(|(_, held)| held.credit.reservation.is_some());
+        reserved
+            .map(|(at, _)| *at)
+            .filter(|at| self.quotas.may_be_below(hierarchy!(self), *at, tops, &mut known))
+            .collect()
     }
 }

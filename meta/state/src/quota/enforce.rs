@@ -8,7 +8,7 @@ use super::credit::counts_credits;
 use super::names::of_rename;
 use super::usage::Gain;
 use crate::command::Plan;
-use crate::{Amount, Claim, Inode, Item, Shortage, State};
+use crate::{Amount, Claim, Inode, Item, Payer, Shortage, State, hierarchy};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::rules::links::NameChange;
 use mooseng_core::namespace::{Op, Refusal};
@@ -26,10 +26,11 @@ pub(super) struct Crossing {
 impl State {
     /// Checks the growth of a file to `size`, under all its names or as an orphan.
     pub(crate) fn check_size(&mut self, file: InodeId, size: u64, time: WallTime) -> Result<(), Refusal> {
-        if !self.has_quotas() && self.orphan_limits.is_empty() {
+        if !self.quotas.has_any() && self.quotas.orphan_limits.is_empty() {
             return Ok(());
         }
-        let Some(growth @ 1..) = self.inodes.get(&file).and_then(|record| size.checked_sub(record.size()))
+        let Some(growth @ 1..) =
+            self.namespace.inodes().get(&file).and_then(|record| size.checked_sub(record.size()))
         else {
             return Ok(());
         };
@@ -44,15 +45,18 @@ impl State {
         growth: u64,
         time: WallTime,
     ) -> Result<(), Refusal> {
-        if !self.has_quotas() {
+        if !self.quotas.has_any() {
             return Ok(());
         }
-        let gains = match self.inodes.get(&inode).and_then(Inode::orphaned_in) {
-            Some(directory) => vec![(self.nearest_place(directory), Amount::orphan_growth(growth.into()))],
+        let gains = match self.namespace.inodes().get(&inode).and_then(Inode::orphaned_in) {
+            Some(directory) => vec![(
+                self.quotas.nearest_place(hierarchy!(self), directory),
+                Amount::orphan_growth(growth.into()),
+            )],
             None if inode.kind() == IdKind::Directory => {
-                vec![(self.nearest_place(inode), Amount::growth(growth.into(), 1))]
+                vec![(self.quotas.nearest_place(hierarchy!(self), inode), Amount::growth(growth.into(), 1))]
             }
-            None => self.gains_of_growth(inode, growth.into()),
+            None => self.quotas.gains_of_growth(hierarchy!(self), inode, growth.into()),
         };
         self.check_gains(&gains, None, time)
     }
@@ -66,12 +70,14 @@ impl State {
         known_weight: impl Fn(InodeId) -> Option<Amount>,
         time: WallTime,
     ) -> Result<(), Refusal> {
-        if !self.has_quotas() || !changes.iter().any(|change| change.is_added) {
+        if !self.quotas.has_any() || !changes.iter().any(|change| change.is_added) {
             return Ok(());
         }
         let directories = changes.iter().map(|change| change.directory);
         let directories = Vec::from_iter(directories.chain(orphan.map(|(directory, _)| directory)));
-        let places = Vec::from_iter(directories.iter().map(|directory| self.nearest_place(*directory)));
+        let places = Vec::from_iter(
+            directories.iter().map(|directory| self.quotas.nearest_place(hierarchy!(self), *directory)),
+        );
         let other = places.iter().position(|place| *place != places[0]);
         let mut crossing =
             other.map(|other| Crossing { parents: [directories[0], directories[other]], shared_out: None });
@@ -79,12 +85,16 @@ impl State {
         for (change @ &NameChange { inode, is_added, .. }, place) in changes.iter().zip(places) {
             let is_moved = changes.iter().any(|other| other.inode == inode && other.is_added != is_added);
             let weight = match (inode.kind(), known_weight(inode)) {
-                (IdKind::File, weight) => weight.unwrap_or_else(|| self.weight(inode)),
+                (IdKind::File, weight) => {
+                    weight.unwrap_or_else(|| self.quotas.weight(&self.namespace, inode))
+                }
                 // Any other directory is empty, or its contents cancel out. They are costly to sum.
                 (IdKind::Directory, weight)
                     if is_moved && plant!("moved-tree-weighs-one-inode", crossing.is_some(), false) =>
                 {
-                    weight.unwrap_or_else(|| Amount::named(inode, self.amount_below(inode)))
+                    weight.unwrap_or_else(|| {
+                        Amount::named(inode, self.quotas.amount_below(hierarchy!(self), inode))
+                    })
                 }
                 (IdKind::Directory, _) => Amount::named(inode, Amount::default()),
             };
@@ -99,7 +109,7 @@ impl State {
     /// The allowances that a transaction will lack, as far as its plan shows them yet.
     pub fn foreseen_claims(&self, op: &Op, plan: &Plan) -> Vec<Claim> {
         match op {
-            _ if !self.has_quotas() => Vec::new(),
+            _ if !self.quotas.has_any() => Vec::new(),
             // What a grant adds to an empty claim usually covers one name.
             Op::Link { parent, .. } | Op::Mkdir { parent, .. } => self.claims_for_limits(*parent),
             _ => self.claims_for_rename(op, plan).unwrap_or_default(),
@@ -111,7 +121,7 @@ impl State {
         let Op::Rename { source_parent, source_name, target_parent, target_name, mode, .. } = op else {
             return None;
         };
-        self.directory(*target_parent).ok()?;
+        self.namespace.directory(*target_parent).ok()?;
         let facts = plan.facts();
         let source = match facts.get(&Item::name(*source_parent, source_name)) {
             Some((_, fact)) => fact.entry.as_ref()?.record.inode(),
@@ -119,13 +129,13 @@ impl State {
         };
         let target = self.find(*target_parent, target_name).ok().map(|(_, inode)| inode);
         let mut weights = BTreeMap::new();
-        for inode in target.into_iter().chain([source]).filter(|inode| !self.owns(*inode)) {
+        for inode in target.into_iter().chain([source]).filter(|inode| !self.layout.owns(*inode)) {
             weights.insert(inode, facts.get(&Item::whole(inode))?.1.weight?);
         }
         let changes = of_rename([*source_parent, *target_parent], source, target, *mode);
         let mut copy = self.clone();
         copy.check_names(&changes, None, |inode| weights.get(&inode).copied(), self.time()).err()?;
-        let Shortage::Claims(claims) = copy.shortage.take()? else { return None };
+        let Shortage::Claims(claims) = copy.current.shortage.take()? else { return None };
         Some(claims)
     }
 
@@ -135,15 +145,15 @@ impl State {
         crossing: Option<Crossing>,
         time: WallTime,
     ) -> Result<(), Refusal> {
-        if self.is_prepaid && counts_credits() {
+        if self.current.payer == Payer::Credit && counts_credits() {
             return Ok(());
         }
-        let places = self.with_outer_places(gains);
+        let places = self.quotas.with_outer_places(hierarchy!(self), gains);
         let grows = places.iter().any(|(_, gain)| gain.bound().grows() || gain.used().grows());
         if !grows && crossing.is_none() {
             return Ok(());
         }
-        self.cache_use(places.iter().map(|(place, _)| *place));
+        self.quotas.cache_use(hierarchy!(self), places.iter().map(|(place, _)| *place));
         let net = gains.iter().fold(Resources::default(), |sum, (_, gain)| sum + gain.bound()).positive();
         self.check_use(&places, net, time)?;
         let only_moves = crossing.is_some() && !net.grows();
@@ -151,7 +161,11 @@ impl State {
         if let Some(Crossing { parents, shared_out }) = crossing {
             let [first, second] = parents.map(|parent| {
                 BTreeSet::from_iter(
-                    self.ceiling(parent, time).into_iter().flatten().map(|quota| quota.directory),
+                    self.quotas
+                        .ceiling(hierarchy!(self), parent, time)
+                        .into_iter()
+                        .flatten()
+                        .map(|quota| quota.directory),
                 )
             });
             // Those allowances rely on the quotas above them.
@@ -165,8 +179,8 @@ impl State {
             common = &first & &second;
         }
         let places = places.into_iter().map(|(place, gain)| (place, gain.bound().positive())).collect();
-        match self.price(&Demand { places, common, net, only_moves }, time) {
-            Ok(price) => self.pay(&price),
+        match self.quotas.price(hierarchy!(self), &Demand { places, common, net, only_moves }, time) {
+            Ok(price) => self.quotas.pay(hierarchy!(self), &price),
             Err(shortage) => self.wait_for(shortage)?,
         }
         Ok(())
@@ -183,7 +197,7 @@ impl State {
         let mut quotas = Vec::new();
         let mut sums: BTreeMap<InodeId, Resources> = BTreeMap::new();
         for &(place, gain) in places {
-            let Some(ceiling) = self.quotas_at(place, time) else {
+            let Some(ceiling) = self.quotas.quotas_at(hierarchy!(self), place, time) else {
                 unknown.push((place, gain.bound().positive()));
                 continue;
             };
@@ -215,7 +229,7 @@ impl State {
     /// Ends a change that must be proposed again. [`State::shortage`] tells that from a refusal.
     pub(super) fn wait_for(&mut self, shortage: Shortage) -> Result<(), Refusal> {
         probe!("a change waits for an allowance");
-        self.shortage = Some(shortage);
+        self.current.shortage = Some(shortage);
         Err(Refusal::QuotaExceeded)
     }
 }

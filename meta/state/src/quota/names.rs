@@ -3,7 +3,8 @@
 
 use super::totals::count_step;
 use crate::store::field::keyed_records;
-use crate::{Amount, EntryKey, EntryRecord, Inode, State, fields};
+use crate::store::tracked::OldValues;
+use crate::{Amount, EntryKey, EntryRecord, Inode, Namespace, Quotas, State, fields, hierarchy};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::RenameMode;
 use mooseng_core::namespace::rules::links::NameChange;
@@ -38,54 +39,10 @@ pub(super) fn of_rename(
     changes
 }
 
-impl State {
-    /// Adds a name for a merge, which checks no quota and sets the times itself.
-    pub(crate) fn add_entry(&mut self, key: EntryKey, name: &Name, inode: InodeId, kind: FileKind) {
-        let before = self.entries.insert(key, EntryRecord::new(name, inode, kind));
-        assert!(before.is_none(), "the entry key must be unused");
-        self.count_name(NameChange::added(key.directory, inode));
-    }
-
-    pub(crate) fn remove_entry(&mut self, key: EntryKey) {
-        let removed = self.entries.remove(&key);
-        assert!(removed.is_some(), "the entry must exist");
-        removed
-            .into_iter()
-            .for_each(|entry| self.count_name(NameChange::removed(key.directory, entry.inode())));
-    }
-
-    /// Changes an inode, possibly its size, and returns a copy of it.
-    pub(crate) fn change_inode(&mut self, inode: InodeId, change: impl FnOnce(&mut Inode)) -> Option<Inode> {
-        let mut before = 0;
-        let changed = self.inodes.change(&inode, |record| {
-            before = record.charged_bytes();
-            change(record);
-        });
-        let record = changed?;
-        if record.charged_bytes() != before {
-            let growth = i128::from(record.charged_bytes()) - i128::from(before);
-            if record.is_directory() {
-                self.add_difference(inode, Amount::growth(growth, 1));
-                return Some(record);
-            }
-            if let Some(directory) = record.orphaned_in() {
-                self.add_difference(directory, Amount::orphan_growth(growth));
-                return Some(record);
-            }
-            self.charge_growth(inode, growth);
-            let is_linked = plant!("write-counted-under-one-name", self.has_further_names(inode), false);
-            if is_linked || self.recounts.get(&inode).is_some() {
-                self.start_recount(inode, before, record.charged_bytes());
-            } else if let Some(directory) = record.named_in() {
-                self.add_unpropagated(directory, Amount::growth(growth, 1));
-            }
-        }
-        Some(record)
-    }
-
+impl Quotas {
     /// The directories with names of a file, and the number of names. One directory may appear twice.
-    pub fn names_of(&self, file: InodeId) -> impl Iterator<Item = (InodeId, u32)> + '_ {
-        let first = self.inodes.get(&file).and_then(Inode::named_in);
+    pub fn names_of(&self, namespace: &Namespace, file: InodeId) -> impl Iterator<Item = (InodeId, u32)> {
+        let first = namespace.inodes().get(&file).and_then(Inode::named_in);
         first
             .map(|directory| (directory, 1))
             .into_iter()
@@ -107,8 +64,77 @@ impl State {
         self.further_names.first_from(&(file, InodeId::default())).is_some_and(|((of, _), _)| *of == file)
     }
 
+    /// Returns whether the file had a further name in the directory.
+    fn take_further_name(&mut self, file: InodeId, directory: InodeId) -> bool {
+        let count = self.further_names.remove(&(file, directory));
+        if let Some(FurtherNames(count @ 2..)) = count {
+            self.further_names.insert((file, directory), FurtherNames(count - 1));
+        }
+        count.is_some()
+    }
+
+    /// Lists the further names that change, until [`Self::end_tracking`].
+    pub(crate) fn begin_tracking(&mut self) {
+        self.further_names.begin_tracking();
+    }
+
+    pub(crate) fn end_tracking(&mut self) -> OldValues<FurtherNames> {
+        self.further_names.end_tracking()
+    }
+}
+
+impl State {
+    /// Adds a name for a merge, which checks no quota and sets the times itself.
+    pub(crate) fn add_entry(&mut self, key: EntryKey, name: &Name, inode: InodeId, kind: FileKind) {
+        let before = self.namespace.insert_entry(key, EntryRecord::new(name, inode, kind));
+        assert!(before.is_none(), "the entry key must be unused");
+        self.count_name(NameChange::added(key.directory, inode));
+    }
+
+    pub(crate) fn remove_entry(&mut self, key: EntryKey) {
+        let removed = self.namespace.remove_entry(&key);
+        assert!(removed.is_some(), "the entry must exist");
+        removed
+            .into_iter()
+            .for_each(|entry| self.count_name(NameChange::removed(key.directory, entry.inode())));
+    }
+
+    /// Changes an inode, possibly its size, and returns a copy of it.
+    pub(crate) fn change_inode(&mut self, inode: InodeId, change: impl FnOnce(&mut Inode)) -> Option<Inode> {
+        let mut before = 0;
+        let changed = self.namespace.change_inode(&inode, |record| {
+            before = record.charged_bytes();
+            change(record);
+        });
+        let record = changed?;
+        if record.charged_bytes() != before {
+            let growth = i128::from(record.charged_bytes()) - i128::from(before);
+            if record.is_directory() {
+                self.quotas.add_difference(hierarchy!(self), inode, Amount::growth(growth, 1));
+                return Some(record);
+            }
+            if let Some(directory) = record.orphaned_in() {
+                self.quotas.add_difference(hierarchy!(self), directory, Amount::orphan_growth(growth));
+                return Some(record);
+            }
+            self.quotas.charge_growth(hierarchy!(self), inode, growth);
+            let is_linked =
+                plant!("write-counted-under-one-name", self.quotas.has_further_names(inode), false);
+            if is_linked || self.quotas.recounts.get(&inode).is_some() {
+                self.quotas.start_recount(inode, before, record.charged_bytes());
+            } else if let Some(directory) = record.named_in() {
+                self.quotas.add_unpropagated(hierarchy!(self), directory, Amount::growth(growth, 1));
+            }
+        }
+        Some(record)
+    }
+
     fn count_name(&mut self, change: NameChange) {
-        self.add_difference(change.directory, change.gain(self.weight(change.inode)));
+        self.quotas.add_difference(
+            hierarchy!(self),
+            change.directory,
+            change.gain(self.quotas.weight(&self.namespace, change.inode)),
+        );
         self.record_name(change);
     }
 
@@ -117,32 +143,27 @@ impl State {
         if inode.kind() == IdKind::Directory {
             return;
         }
-        let Some(first) = self.inodes.get(&inode).map(Inode::named_in) else { return };
+        let Some(first) = self.namespace.inodes().get(&inode).map(Inode::named_in) else { return };
         // A running recount brings the latest growth to exactly the names that the file has then.
-        self.add_unpropagated(
+        self.quotas.add_unpropagated(
+            hierarchy!(self),
             directory,
-            -change.gain(Amount::growth(self.uncounted_bytes(inode, directory), 1)),
+            -change.gain(Amount::growth(self.quotas.uncounted_bytes(&self.namespace, inode, directory), 1)),
         );
-        self.update_cached_names(change);
+        self.quotas.update_cached_names(hierarchy!(self), change);
         if is_added && first.is_some() {
-            let count = self.further_names.get(&(inode, directory)).map_or(0, |count| count.0);
-            self.further_names.insert((inode, directory), FurtherNames(count.saturating_add(1)));
+            let count = self.quotas.further_names.get(&(inode, directory)).map_or(0, |count| count.0);
+            self.quotas.further_names.insert((inode, directory), FurtherNames(count.saturating_add(1)));
         } else if is_added {
-            self.inodes.change(&inode, |record| record.set_named_in(Some(directory)));
-        } else if !self.take_further_name(inode, directory) {
-            let next =
-                self.further_names_from(inode, InodeId::default()).next().map(|(directory, _)| directory);
-            next.into_iter().for_each(|directory| _ = self.take_further_name(inode, directory));
-            self.inodes.change(&inode, |record| record.set_named_in(next));
+            self.namespace.change_inode(&inode, |record| record.set_named_in(Some(directory)));
+        } else if !self.quotas.take_further_name(inode, directory) {
+            let next = self
+                .quotas
+                .further_names_from(inode, InodeId::default())
+                .next()
+                .map(|(directory, _)| directory);
+            next.into_iter().for_each(|directory| _ = self.quotas.take_further_name(inode, directory));
+            self.namespace.change_inode(&inode, |record| record.set_named_in(next));
         }
-    }
-
-    /// Returns whether the file had a further name in the directory.
-    fn take_further_name(&mut self, file: InodeId, directory: InodeId) -> bool {
-        let count = self.further_names.remove(&(file, directory));
-        if let Some(FurtherNames(count @ 2..)) = count {
-            self.further_names.insert((file, directory), FurtherNames(count - 1));
-        }
-        count.is_some()
     }
 }

@@ -3,7 +3,7 @@
 
 use super::amount::Resources;
 use crate::store::field::keyed_records;
-use crate::{Claim, Shortage, State, fields};
+use crate::{Claim, Hierarchy, Quotas, Scalars, Shortage, State, fields, hierarchy};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AttrChange, FileExtent, Op, Refusal};
 use std::collections::BTreeMap;
@@ -20,25 +20,52 @@ pub(crate) struct OrphanLimit {
 fields!(struct OrphanLimit { bytes, border, quota });
 keyed_records! { 109 => OrphanLimit: InodeId, }
 
-impl State {
+impl Quotas {
     /// Limits a file that has just lost its last name, in `directory`.
-    pub(crate) fn limit_orphan(&mut self, file: InodeId, directory: InodeId) {
-        if !self.has_quotas() || self.counts_orphans(directory) {
+    pub(crate) fn limit_orphan(
+        &mut self,
+        hierarchy: Hierarchy<'_>,
+        scalars: &Scalars,
+        file: InodeId,
+        directory: InodeId,
+    ) {
+        if !self.has_any() || self.counts_orphans(directory) {
             return;
         }
-        let mut places = self.places_over(directory);
-        let border = places.pop_if(|place| self.is_border(*place));
-        let bytes = self.free_bytes(&places);
+        let mut places = self.places_over(hierarchy, directory);
+        let border = places.pop_if(|place| hierarchy.is_border(*place));
+        let bytes = self.free_bytes(hierarchy, scalars, &places);
         if bytes < u64::MAX || border.is_some() {
             self.orphan_limits.insert(file, OrphanLimit { bytes, border, quota: places.first().copied() });
         }
     }
 
+    fn quota_of_orphan(&self, file: InodeId) -> Option<InodeId> {
+        self.orphan_limits.get(&file)?.quota
+    }
+
+    fn free_bytes(&self, hierarchy: Hierarchy<'_>, scalars: &Scalars, places: &[InodeId]) -> u64 {
+        let quotas =
+            places.iter().filter_map(|place| self.quotas_at(hierarchy, *place, scalars.time())).flatten();
+        let bytes = quotas.map(|quota| quota.bytes);
+        let free =
+            bytes.filter_map(|bytes| Some(bytes.limit.hard.or(bytes.limit.soft)?.saturating_sub(bytes.used)));
+        free.min().unwrap_or(u64::MAX)
+    }
+
+    pub(crate) fn forget_orphan(&mut self, inode: InodeId) {
+        self.orphan_limits.remove(&inode);
+    }
+}
+
+impl State {
     /// Sums the bytes of these files for each quota, if they are orphans that no total counts.
     pub fn uncounted_orphans(&self, files: impl Iterator<Item = InodeId>) -> BTreeMap<InodeId, u64> {
         let mut nearest = BTreeMap::<InodeId, u64>::new();
         for file in files {
-            if let (Some(quota), Some(record)) = (self.quota_of_orphan(file), self.inodes.get(&file)) {
+            if let (Some(quota), Some(record)) =
+                (self.quotas.quota_of_orphan(file), self.namespace.inodes().get(&file))
+            {
                 let sum = nearest.entry(quota).or_default();
                 *sum = sum.saturating_add(record.charged_bytes());
             }
@@ -55,7 +82,8 @@ impl State {
 
     /// Would a write exceed a quota if that counted these [`Self::uncounted_orphans`]?
     pub fn exceeds_quota_with(&self, op: &Op, orphans: &BTreeMap<InodeId, u64>) -> bool {
-        let Some((file, record)) = op.written_file().and_then(|file| Some((file, self.inodes.get(&file)?)))
+        let Some((file, record)) =
+            op.written_file().and_then(|file| Some((file, self.namespace.inodes().get(&file)?)))
         else {
             return false;
         };
@@ -71,7 +99,7 @@ impl State {
             _ => 0,
         };
         let growth = Resources { bytes: end.saturating_sub(record.size()).into(), ..Resources::default() };
-        self.known_ceiling(self.quota_of_orphan(file).unwrap_or(file)).into_iter().any(|quota| {
+        self.known_ceiling(self.quotas.quota_of_orphan(file).unwrap_or(file)).into_iter().any(|quota| {
             let held = orphans
                 .get(&quota.directory)
                 .map(|bytes| Resources { bytes: (*bytes).into(), ..Resources::default() });
@@ -79,30 +107,18 @@ impl State {
         })
     }
 
-    fn quota_of_orphan(&self, file: InodeId) -> Option<InodeId> {
-        self.orphan_limits.get(&file)?.quota
-    }
-
-    fn free_bytes(&self, places: &[InodeId]) -> u64 {
-        let quotas = places.iter().filter_map(|place| self.quotas_at(*place, self.time())).flatten();
-        let bytes = quotas.map(|quota| quota.bytes);
-        let free =
-            bytes.filter_map(|bytes| Some(bytes.limit.hard.or(bytes.limit.soft)?.saturating_sub(bytes.used)));
-        free.min().unwrap_or(u64::MAX)
-    }
-
     pub(super) fn check_orphan_size(&mut self, file: InodeId, size: u64) -> Result<(), Refusal> {
-        let Some(&OrphanLimit { mut bytes, border, quota }) = self.orphan_limits.get(&file) else {
+        let Some(&OrphanLimit { mut bytes, border, quota }) = self.quotas.orphan_limits.get(&file) else {
             return Ok(());
         };
         if let Some(directory) = border {
-            if let Err(border) = self.ceiling(directory, self.time()) {
+            if let Err(border) = self.quotas.ceiling(hierarchy!(self), directory, self.time()) {
                 return self
                     .wait_for(Shortage::Claims(vec![Claim::for_growth(border, Resources::default())]));
             }
-            let places = self.places_over(directory);
-            bytes = bytes.min(self.free_bytes(&places));
-            self.orphan_limits.insert(file, OrphanLimit { bytes, border: None, quota });
+            let places = self.quotas.places_over(hierarchy!(self), directory);
+            bytes = bytes.min(self.quotas.free_bytes(hierarchy!(self), &self.scalars, &places));
+            self.quotas.orphan_limits.insert(file, OrphanLimit { bytes, border: None, quota });
         }
         if size > bytes { Err(Refusal::QuotaExceeded) } else { Ok(()) }
     }

@@ -4,7 +4,7 @@
 //! above. Each total is an upper bound (see `allowance`). So once it is zero, no orphan is left there in any group.
 
 use crate::store::field::keyed_records;
-use crate::{Amount, Inode, State, fields};
+use crate::{Amount, Inode, Quotas, State, fields, hierarchy};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::probe;
@@ -19,12 +19,19 @@ pub(crate) struct RemovedDirectory {
 fields!(struct RemovedDirectory { parent });
 keyed_records! { 173 => RemovedDirectory: InodeId, }
 
-impl State {
+impl Quotas {
     /// Does a new orphan of this directory count? For volumes, see `orphan_limit`.
     pub(crate) fn counts_orphans(&self, directory: InodeId) -> bool {
-        self.has_quotas() && directory.volume().is_none()
+        self.has_any() && directory.volume().is_none()
     }
 
+    /// The last parent of a removed directory that keeps its total.
+    pub(super) fn former_parent(&self, directory: InodeId) -> Option<InodeId> {
+        self.removed_directories.get(&directory).map(|removed| removed.parent)
+    }
+}
+
+impl State {
     /// Checks and counts a file that is about to be created without a name.
     pub(crate) fn count_unnamed(
         &mut self,
@@ -32,10 +39,10 @@ impl State {
         directory: InodeId,
         time: WallTime,
     ) -> Result<(), Refusal> {
-        if self.counts_orphans(directory) {
-            let gains = [(self.nearest_place(directory), Amount::orphan(0))];
+        if self.quotas.counts_orphans(directory) {
+            let gains = [(self.quotas.nearest_place(hierarchy!(self), directory), Amount::orphan(0))];
             self.check_gains(&gains, None, time)?;
-            self.add_difference(directory, Amount::orphan(0));
+            self.quotas.add_difference(hierarchy!(self), directory, Amount::orphan(0));
             file.set_named_in(Some(directory));
         }
         Ok(())
@@ -43,23 +50,23 @@ impl State {
 
     /// Call this when an orphan is collected.
     pub(crate) fn uncount_orphan(&mut self, file: InodeId) {
-        if let Some(record) = self.inodes.get(&file)
+        if let Some(record) = self.namespace.inodes().get(&file)
             && let Some(directory) = record.orphaned_in()
         {
-            self.add_difference(directory, -Amount::orphan(record.charged_bytes()));
-            self.inodes.change(&file, |record| record.set_named_in(None));
+            self.quotas.add_difference(hierarchy!(self), directory, -Amount::orphan(record.charged_bytes()));
+            self.namespace.change_inode(&file, |record| record.set_named_in(None));
         }
     }
 
     /// Call this just before a directory is removed whose parent goes on counting its total.
     pub(crate) fn keep_total(&mut self, directory: InodeId) {
-        let Some(parent) = self.recorded_parent(directory) else { return };
+        let Some(parent) = self.namespace.recorded_parent(directory) else { return };
         self.change_inode(directory, |record| record.xattr_kib = 0);
-        self.removed_directories.insert(directory, RemovedDirectory { parent });
-        let pending = self.unpropagated.remove(&directory).map(|pending| pending.0);
-        self.add_unpropagated(directory, pending.unwrap_or_default());
-        if self.total_of(directory).is_zero() {
-            self.removed_directories.remove(&directory);
+        self.quotas.removed_directories.insert(directory, RemovedDirectory { parent });
+        let pending = self.quotas.unpropagated.remove(&directory).map(|pending| pending.0);
+        self.quotas.add_unpropagated(hierarchy!(self), directory, pending.unwrap_or_default());
+        if self.quotas.total_of(directory).is_zero() {
+            self.quotas.removed_directories.remove(&directory);
         } else {
             probe!("a removed directory keeps its total");
         }
@@ -67,13 +74,12 @@ impl State {
 
     /// The orphans that count and the removed directories that keep a total, each with its last directory.
     pub fn last_directories(&self) -> impl Iterator<Item = (InodeId, InodeId)> + '_ {
-        let files =
-            self.orphans_from(None).filter_map(|file| Some((file, self.inodes.get(&file)?.orphaned_in()?)));
-        files.chain(self.removed_directories.iter().map(|(directory, removed)| (*directory, removed.parent)))
-    }
-
-    /// The last parent of a removed directory that keeps its total.
-    pub(super) fn former_parent(&self, directory: InodeId) -> Option<InodeId> {
-        self.removed_directories.get(&directory).map(|removed| removed.parent)
+        let files = self
+            .namespace
+            .orphans_from(None)
+            .filter_map(|file| Some((file, self.namespace.inodes().get(&file)?.orphaned_in()?)));
+        files.chain(
+            self.quotas.removed_directories.iter().map(|(directory, removed)| (*directory, removed.parent)),
+        )
     }
 }

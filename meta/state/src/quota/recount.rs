@@ -1,7 +1,7 @@
 //! Carries the new size of a file with hard links to the totals of its directories, a few names per command.
 
 use crate::store::field::keyed_records;
-use crate::{Amount, Inode, State, fields};
+use crate::{Amount, Hierarchy, Inode, Namespace, Quotas, State, fields};
 use mooseng_core::id::InodeId;
 
 /// Max directories in which one command recounts a file, besides that of its first name.
@@ -19,16 +19,12 @@ pub(crate) struct Recount {
 fields!(struct Recount { old, new, next });
 keyed_records! { 168 => Recount: InodeId, }
 
-impl State {
-    fn size_of(&self, file: InodeId) -> u64 {
-        self.inodes.get(&file).map_or(0, Inode::charged_bytes)
-    }
-
+impl Quotas {
     /// By how much the file is larger than a name of it counts in this directory.
-    pub(super) fn uncounted_bytes(&self, file: InodeId, directory: InodeId) -> i128 {
+    pub(super) fn uncounted_bytes(&self, namespace: &Namespace, file: InodeId, directory: InodeId) -> i128 {
         let Some(recount) = self.recounts.get(&file) else { return 0 };
         let counted = if directory < recount.next { recount.new } else { recount.old };
-        i128::from(self.size_of(file)) - i128::from(counted)
+        i128::from(namespace.size_of(file)) - i128::from(counted)
     }
 
     /// Starts a pass, unless one is running.
@@ -39,15 +35,15 @@ impl State {
     }
 
     /// What directories have yet to gain from recounts.
-    pub(super) fn uncounted_growth(&self) -> impl Iterator<Item = (InodeId, Amount)> + '_ {
+    pub(super) fn uncounted_growth(&self, namespace: &Namespace) -> impl Iterator<Item = (InodeId, Amount)> {
         self.recounts.iter().flat_map(move |(&file, _)| {
-            self.names_of(file).map(move |(directory, count)| {
-                (directory, Amount::growth(self.uncounted_bytes(file, directory), count))
+            self.names_of(namespace, file).map(move |(directory, count)| {
+                (directory, Amount::growth(self.uncounted_bytes(namespace, file, directory), count))
             })
         })
     }
 
-    pub(super) fn recount(&mut self) {
+    pub(super) fn recount(&mut self, hierarchy: Hierarchy<'_>) {
         let mut budget = RECOUNTED_MAX;
         while budget > 0
             && let Some((&file, &Recount { old, new, next })) = self.recounts.first_from(&InodeId::default())
@@ -55,17 +51,21 @@ impl State {
             let mut names: Vec<_> = self.further_names_from(file, next).take(budget + 1).collect();
             let end = names.get(budget).map(|(directory, _)| *directory);
             names.truncate(budget);
-            let first = self.inodes.get(&file).and_then(Inode::named_in);
+            let first = hierarchy.namespace.inodes().get(&file).and_then(Inode::named_in);
             names.extend(first.filter(|at| *at >= next && end.is_none_or(|end| *at < end)).map(|at| (at, 1)));
             budget = budget.saturating_sub(names.len().max(1));
             for (directory, count) in names {
-                self.add_unpropagated(directory, Amount::growth(i128::from(new) - i128::from(old), count));
+                self.add_unpropagated(
+                    hierarchy,
+                    directory,
+                    Amount::growth(i128::from(new) - i128::from(old), count),
+                );
             }
             if let Some(next) = end {
                 self.recounts.insert(file, Recount { old, new, next });
             } else {
                 self.recounts.remove(&file);
-                self.start_recount(file, new, self.size_of(file));
+                self.start_recount(file, new, hierarchy.namespace.size_of(file));
             }
         }
     }

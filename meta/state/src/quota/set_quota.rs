@@ -12,7 +12,7 @@ pub(crate) fn set(
     directory: InodeId,
     limits: QuotaLimits,
 ) -> Outcome {
-    state.directory(directory)?;
+    state.namespace.directory(directory)?;
 
     if !ctx.caller.is_root() {
         return Err(Refusal::NotPermitted);
@@ -20,6 +20,6 @@ pub(crate) fn set(
     if !limits.is_valid() {
         return Err(Refusal::Invalid);
     }
-    state.set_quota(directory, limits);
+    state.quotas.set(&state.layout, &state.scalars, directory, limits);
     Ok(Answer::Done)
 }

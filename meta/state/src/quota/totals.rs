@@ -11,7 +11,7 @@
 use super::amount::saturated;
 use crate::store::field::keyed_records;
 use crate::volumes::is_root;
-use crate::{Amount, Inode, State, fields};
+use crate::{Amount, Hierarchy, Inode, Namespace, Quotas, State, fields, hierarchy};
 use mooseng_core::id::{IdKind, InodeId, Slot};
 use mooseng_core::namespace::Totals;
 use mooseng_core::{limit, plant};
@@ -102,28 +102,19 @@ pub(super) fn count_step() {
     STEPS.set(STEPS.get() + 1);
 }
 
-impl State {
-    pub fn totals(&self, directory: InodeId) -> Totals {
-        let Amount { files, directories, bytes, .. } = self.amount_below(directory);
-        Totals {
-            files: saturated(files.into()),
-            directories: saturated(directories.into()),
-            bytes: saturated(bytes),
-        }
-    }
-
+impl Quotas {
     /// All that this group knows to be below a directory. This visits all directories that a change has yet to reach.
-    pub(super) fn amount_below(&self, directory: InodeId) -> Amount {
-        let unpropagated = self.pending_sums().into_iter().find(|(at, _)| *at == directory);
+    pub(super) fn amount_below(&self, hierarchy: Hierarchy<'_>, directory: InodeId) -> Amount {
+        let unpropagated = self.pending_sums(hierarchy).into_iter().find(|(at, _)| *at == directory);
         let unpropagated = plant!("totals-omit-unpropagated-changes", unpropagated, None);
         self.total_of(directory) + unpropagated.map(|(_, amount)| amount).unwrap_or_default()
     }
 
     /// What propagation has yet to bring to each directory.
-    pub(super) fn pending_sums(&self) -> Vec<(InodeId, Amount)> {
+    pub(super) fn pending_sums(&self, hierarchy: Hierarchy<'_>) -> Vec<(InodeId, Amount)> {
         let mut changes = Vec::from_iter(self.unpropagated.iter().map(|(at, amount)| (*at, amount.0)));
-        changes.extend(self.uncounted_growth());
-        with_ancestors(&changes, |at| self.parent_of(at))
+        changes.extend(self.uncounted_growth(hierarchy.namespace));
+        with_ancestors(&changes, |at| self.parent_of(hierarchy, at))
     }
 
     pub(super) fn total_of(&self, directory: InodeId) -> Amount {
@@ -131,77 +122,82 @@ impl State {
     }
 
     /// What one name of an inode counts in its directory. It stays the same while an intent locks the inode.
-    pub(crate) fn weight(&self, inode: InodeId) -> Amount {
+    pub(crate) fn weight(&self, namespace: &Namespace, inode: InodeId) -> Amount {
         match inode.kind() {
             // Totals and quotas end at the root of a volume.
             IdKind::Directory if is_root(inode) => Amount::named(inode, Amount::default()),
             IdKind::Directory => Amount::named(inode, self.total_of(inode)),
-            IdKind::File => Amount::file(self.inodes.get(&inode).map_or(0, Inode::charged_bytes)),
+            IdKind::File => Amount::file(namespace.inodes().get(&inode).map_or(0, Inode::charged_bytes)),
         }
     }
 
     /// Adds a difference to a directory of any group, and to the quotas above it.
-    pub(crate) fn add_difference(&mut self, directory: InodeId, amount: Amount) {
+    pub(crate) fn add_difference(&mut self, hierarchy: Hierarchy<'_>, directory: InodeId, amount: Amount) {
         // This comes first, because the difference may end a removed directory.
-        if let Some(place) = self.nearest_place(directory) {
-            self.charge(&[(Some(place), amount)]);
+        if let Some(place) = self.nearest_place(hierarchy, directory) {
+            self.charge(hierarchy, &[(Some(place), amount)]);
         }
-        self.add_unpropagated(directory, amount);
+        self.add_unpropagated(hierarchy, directory, amount);
     }
 
     /// A removed directory passes a difference on at once, so that its total shows when it can end.
-    pub(super) fn add_unpropagated(&mut self, mut directory: InodeId, amount: Amount) {
+    pub(super) fn add_unpropagated(
+        &mut self,
+        hierarchy: Hierarchy<'_>,
+        mut directory: InodeId,
+        amount: Amount,
+    ) {
         while let Some(parent) = self.former_parent(directory)
-            && !self.is_border(directory)
+            && !hierarchy.is_border(directory)
         {
-            self.add_propagated(directory, amount);
+            self.add_propagated(hierarchy, directory, amount);
             directory = parent;
         }
         add_to!(self.unpropagated, Unpropagated, directory, amount);
     }
 
     /// Forgets a directory that is about to be removed. Its parent subtracts the total, unless that is kept.
-    pub(crate) fn forget_totals(&mut self, directory: InodeId) {
+    pub(crate) fn forget_totals(&mut self, hierarchy: Hierarchy<'_>, directory: InodeId) {
         if self.former_parent(directory).is_none() {
             if let Some(&Unpropagated(amount)) = self.unpropagated.get(&directory) {
-                self.add_difference(directory, -amount);
+                self.add_difference(hierarchy, directory, -amount);
             }
             self.totals.remove(&directory);
         }
         self.nearest_places.remove(&directory);
-        self.remove_quota(directory);
+        self.remove(directory);
     }
 
     /// Ends a command with a bounded amount of work. Recounts wait while they would add to a backlog.
-    pub(crate) fn propagate(&mut self) {
+    pub(crate) fn propagate(&mut self, hierarchy: Hierarchy<'_>) {
         let count = limit!(UNPROPAGATED_MAX, 2);
         if self.unpropagated.len() <= count {
-            return self.recount();
+            return self.recount(hierarchy);
         }
         for directory in Vec::from_iter(self.unpropagated.iter().take(count).map(|(at, _)| *at)) {
             let Some(Unpropagated(amount)) = self.unpropagated.remove(&directory) else { continue };
-            let parent = self.parent_of(directory);
-            self.add_propagated(directory, amount);
+            let parent = self.parent_of(hierarchy, directory);
+            self.add_propagated(hierarchy, directory, amount);
             if let Some(parent) = parent {
-                self.add_unpropagated(parent, amount);
+                self.add_unpropagated(hierarchy, parent, amount);
             }
         }
     }
 
     /// Takes all differences to the root directory or to a border.
-    pub(super) fn propagate_all(&mut self) {
-        for (directory, amount) in self.pending_sums() {
-            self.add_propagated(directory, amount);
+    pub(super) fn propagate_all(&mut self, hierarchy: Hierarchy<'_>) {
+        for (directory, amount) in self.pending_sums(hierarchy) {
+            self.add_propagated(hierarchy, directory, amount);
         }
         self.unpropagated = Default::default();
         self.recounts = Default::default();
     }
 
     /// Drops a difference for a removed directory, whose whole total was subtracted.
-    pub(super) fn add_propagated(&mut self, directory: InodeId, amount: Amount) {
-        if self.is_border(directory) {
+    pub(super) fn add_propagated(&mut self, hierarchy: Hierarchy<'_>, directory: InodeId, amount: Amount) {
+        if hierarchy.is_border(directory) {
             add_to!(self.unsent, Unsent, (directory.slot(), directory), amount);
-        } else if self.inodes.get(&directory).is_some() {
+        } else if hierarchy.namespace.inodes().get(&directory).is_some() {
             add_to!(self.totals, Total, directory, amount);
         } else if self.former_parent(directory).is_some() {
             add_to!(self.totals, Total, directory, amount);
@@ -211,26 +207,31 @@ impl State {
         }
     }
 
-    /// Is this directory another group's, in a slot that is being handed over, or about to get another parent?
-    pub(super) fn is_border(&self, directory: InodeId) -> bool {
-        let slot = directory.slot();
-        !self.owns_slot(slot) || self.is_frozen(slot) || self.is_wholly_locked(directory)
-    }
-
     /// Call this just before a directory becomes a border or stops being one. Otherwise a quota could miss
     /// growth that it has allowed.
-    pub(crate) fn before_border_change(&mut self) {
-        plant!("new-border-hides-growth", self.propagate_all(), ());
-        self.clear_quota_caches();
+    pub(crate) fn before_border_change(&mut self, hierarchy: Hierarchy<'_>) {
+        plant!("new-border-hides-growth", self.propagate_all(hierarchy), ());
+        self.clear_caches();
     }
 
     /// Where a difference goes next within this group.
-    pub(super) fn parent_of(&self, directory: InodeId) -> Option<InodeId> {
+    pub(super) fn parent_of(&self, hierarchy: Hierarchy<'_>, directory: InodeId) -> Option<InodeId> {
         count_step();
-        if directory == InodeId::ROOT || is_root(directory) || self.is_border(directory) {
+        if directory == InodeId::ROOT || is_root(directory) || hierarchy.is_border(directory) {
             return None;
         }
-        let parent = self.recorded_parent(directory).or_else(|| self.former_parent(directory));
+        let parent = hierarchy.namespace.recorded_parent(directory).or_else(|| self.former_parent(directory));
         parent.filter(|parent| *parent != directory)
+    }
+}
+
+impl State {
+    pub fn totals(&self, directory: InodeId) -> Totals {
+        let Amount { files, directories, bytes, .. } = self.quotas.amount_below(hierarchy!(self), directory);
+        Totals {
+            files: saturated(files.into()),
+            directories: saturated(directories.into()),
+            bytes: saturated(bytes),
+        }
     }
 }

@@ -6,7 +6,7 @@
 
 use super::totals::with_ancestors;
 use crate::store::tree::Tree;
-use crate::{Amount, State};
+use crate::{Amount, Hierarchy, Quotas, State, hierarchy};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::links::NameChange;
 use std::collections::BTreeMap;
@@ -14,33 +14,42 @@ use std::collections::BTreeMap;
 /// An amount for the nearest place, if there is one.
 pub(super) type Gain = (Option<InodeId>, Amount);
 
-impl State {
+impl Quotas {
     /// All below a quota. For a border, it is what the directory's group has not confirmed yet.
-    pub(super) fn use_of(&self, place: InodeId) -> Amount {
+    pub(super) fn use_of(&self, hierarchy: Hierarchy<'_>, place: InodeId) -> Amount {
         let cached = self.place_use.get(&place).copied();
-        cached.unwrap_or_else(|| self.count_use(place, &BTreeMap::from_iter(self.pending_sums())))
+        cached.unwrap_or_else(|| {
+            self.count_use(hierarchy, place, &BTreeMap::from_iter(self.pending_sums(hierarchy)))
+        })
     }
 
-    fn count_use(&self, place: InodeId, pending: &BTreeMap<InodeId, Amount>) -> Amount {
-        let propagated = if self.is_border(place) { self.unconfirmed(place) } else { self.total_of(place) };
+    fn count_use(
+        &self,
+        hierarchy: Hierarchy<'_>,
+        place: InodeId,
+        pending: &BTreeMap<InodeId, Amount>,
+    ) -> Amount {
+        let propagated =
+            if hierarchy.is_border(place) { self.unconfirmed(place) } else { self.total_of(place) };
         propagated + pending.get(&place).copied().unwrap_or_default()
     }
 
     /// Makes [`Self::use_of`] cheap for these places.
-    pub(super) fn cache_use(&mut self, places: impl IntoIterator<Item = InodeId>) {
+    pub(super) fn cache_use(&mut self, hierarchy: Hierarchy<'_>, places: impl IntoIterator<Item = InodeId>) {
         let mut pending = None;
         for place in places {
-            let is_needed = !self.is_border(place) || self.is_below_remote_quota(place);
+            let is_needed = !hierarchy.is_border(place) || self.is_below_remote_quota(place);
             if is_needed && !self.place_use.contains(&place) {
-                let pending = pending.get_or_insert_with(|| BTreeMap::from_iter(self.pending_sums()));
-                self.place_use.insert(place, self.count_use(place, pending));
+                let pending =
+                    pending.get_or_insert_with(|| BTreeMap::from_iter(self.pending_sums(hierarchy)));
+                self.place_use.insert(place, self.count_use(hierarchy, place, pending));
             }
         }
     }
 
     /// The nearest place at or above a directory. Caches it for the whole path. A cluster without quotas has none.
-    pub(super) fn nearest_place(&mut self, directory: InodeId) -> Option<InodeId> {
-        if !self.has_quotas() {
+    pub(super) fn nearest_place(&mut self, hierarchy: Hierarchy<'_>, directory: InodeId) -> Option<InodeId> {
+        if !self.has_any() {
             return None;
         }
         let mut path = Vec::new();
@@ -50,7 +59,7 @@ impl State {
             if let Some(cached) = self.nearest_places.get(&at) {
                 break *cached;
             }
-            if self.is_border(at) {
+            if hierarchy.is_border(at) {
                 break Some(at);
             }
             if let Some(parent) = self.former_parent(at) {
@@ -58,40 +67,53 @@ impl State {
                 continue;
             }
             // Only a cycle is longer.
-            if self.inodes.get(&at).is_none() || path.len() > self.inodes.len() {
+            if hierarchy.namespace.inodes().get(&at).is_none()
+                || path.len() > hierarchy.namespace.inodes().len()
+            {
                 break None;
             }
             path.push(at);
-            if self.quota(at).is_some() {
+            if self.get(at).is_some() {
                 break Some(at);
             }
-            next = self.parent_of(at);
+            next = self.parent_of(hierarchy, at);
         };
         path.into_iter().for_each(|at| _ = self.nearest_places.insert(at, nearest));
         nearest
     }
 
     /// These places and all above them, inner ones first, each with the sum of the gains below it.
-    pub(super) fn with_outer_places(&mut self, gains: &[Gain]) -> Vec<(InodeId, Amount)> {
+    pub(super) fn with_outer_places(
+        &mut self,
+        hierarchy: Hierarchy<'_>,
+        gains: &[Gain],
+    ) -> Vec<(InodeId, Amount)> {
         let gains = Vec::from_iter(gains.iter().filter_map(|&(place, gain)| Some((place?, gain))));
-        with_ancestors(&gains, |place| self.parent_of(place).and_then(|parent| self.nearest_place(parent)))
+        with_ancestors(&gains, |place| {
+            self.parent_of(hierarchy, place).and_then(|parent| self.nearest_place(hierarchy, parent))
+        })
     }
 
     /// The places at and above a directory, inner ones first. Only the last one can be a border.
-    pub(super) fn places_over(&mut self, directory: InodeId) -> Vec<InodeId> {
-        let nearest = self.nearest_place(directory);
-        let places = self.with_outer_places(&[(nearest, Amount::default())]);
+    pub(super) fn places_over(&mut self, hierarchy: Hierarchy<'_>, directory: InodeId) -> Vec<InodeId> {
+        let nearest = self.nearest_place(hierarchy, directory);
+        let places = self.with_outer_places(hierarchy, &[(nearest, Amount::default())]);
         let places = Vec::from_iter(places.into_iter().map(|(place, _)| place));
-        self.cache_use(places.iter().copied());
+        self.cache_use(hierarchy, places.iter().copied());
         places
     }
 
     /// What the places nearest to the names of a file gain if it grows by `bytes`.
-    pub(super) fn gains_of_growth(&mut self, file: InodeId, bytes: i128) -> Vec<Gain> {
+    pub(super) fn gains_of_growth(
+        &mut self,
+        hierarchy: Hierarchy<'_>,
+        file: InodeId,
+        bytes: i128,
+    ) -> Vec<Gain> {
         let mut counts: BTreeMap<_, _> = self.cached_names(file).collect();
         if counts.is_empty() {
-            for (directory, count) in Vec::from_iter(self.names_of(file)) {
-                *counts.entry(self.nearest_place(directory)).or_default() += count;
+            for (directory, count) in Vec::from_iter(self.names_of(hierarchy.namespace, file)) {
+                *counts.entry(self.nearest_place(hierarchy, directory)).or_default() += count;
             }
             if self.has_further_names(file) {
                 counts
@@ -107,9 +129,13 @@ impl State {
         counts.take_while(move |((of, _), _)| *of == file).map(|((_, place), count)| (*place, *count))
     }
 
-    pub(super) fn update_cached_names(&mut self, NameChange { directory, inode, is_added }: NameChange) {
+    pub(super) fn update_cached_names(
+        &mut self,
+        hierarchy: Hierarchy<'_>,
+        NameChange { directory, inode, is_added }: NameChange,
+    ) {
         if self.cached_names(inode).next().is_some() {
-            let key = (inode, self.nearest_place(directory));
+            let key = (inode, self.nearest_place(hierarchy, directory));
             match (self.names_by_place.remove(&key), is_added) {
                 (count, true) => _ = self.names_by_place.insert(key, count.unwrap_or(0) + 1),
                 (Some(count @ 2..), false) => _ = self.names_by_place.insert(key, count - 1),
@@ -118,8 +144,8 @@ impl State {
         }
     }
 
-    pub(super) fn charge(&mut self, gains: &[Gain]) {
-        for (place, gain) in self.with_outer_places(gains) {
+    pub(super) fn charge(&mut self, hierarchy: Hierarchy<'_>, gains: &[Gain]) {
+        for (place, gain) in self.with_outer_places(hierarchy, gains) {
             if let Some(used) = self.place_use.get_mut(&place) {
                 *used = *used + gain;
             }
@@ -127,74 +153,85 @@ impl State {
         }
     }
 
-    pub(super) fn charge_growth(&mut self, file: InodeId, bytes: i128) {
-        if self.has_quotas() {
-            let gains = self.gains_of_growth(file, bytes);
-            self.charge(&gains);
+    pub(super) fn charge_growth(&mut self, hierarchy: Hierarchy<'_>, file: InodeId, bytes: i128) {
+        if self.has_any() {
+            let gains = self.gains_of_growth(hierarchy, file, bytes);
+            self.charge(hierarchy, &gains);
         }
     }
 
     /// Call this just before a directory gets a new parent.
-    pub(crate) fn before_move(&mut self, directory: InodeId, target: InodeId) {
-        if self.has_quotas()
-            && let Some(source) = self.recorded_parent(directory)
-            && self.nearest_place(source) != self.nearest_place(target)
+    pub(crate) fn before_move(&mut self, hierarchy: Hierarchy<'_>, directory: InodeId, target: InodeId) {
+        if self.has_any()
+            && let Some(source) = hierarchy.namespace.recorded_parent(directory)
+            && self.nearest_place(hierarchy, source) != self.nearest_place(hierarchy, target)
         {
-            self.clear_quota_caches();
+            self.clear_caches();
         }
     }
 
     /// Call this just before a directory that has no other place enters or leaves `parent`.
-    pub(crate) fn before_subtree_change(&mut self, parent: InodeId) {
-        if self.nearest_place(parent).is_some() {
-            self.clear_quota_caches();
+    pub(crate) fn before_subtree_change(&mut self, hierarchy: Hierarchy<'_>, parent: InodeId) {
+        if self.nearest_place(hierarchy, parent).is_some() {
+            self.clear_caches();
         }
     }
 
-    pub(super) fn clear_quota_caches(&mut self) {
+    pub(super) fn clear_caches(&mut self) {
         self.nearest_places = Tree::default();
         self.names_by_place = Tree::default();
         self.place_use = Tree::default();
     }
 
-    /// Compares the caches with those of a replica that fills them now.
-    pub(super) fn check_quota_caches(&self) -> Result<(), String> {
-        if !self.has_quotas() {
-            return Ok(());
-        }
-        let pending = BTreeMap::from_iter(self.pending_sums());
-        if let Some((at, _)) =
-            self.place_use.iter().find(|(at, used)| self.count_use(**at, &pending) != **used)
-        {
-            return Err(format!("the cached use of {at} differs from its totals"));
-        }
-        let mut fresh = self.clone();
-        fresh.clear_quota_caches();
-        for (&at, &nearest) in self.nearest_places.iter() {
-            if self.directory(at).is_err() || fresh.nearest_place(at) != nearest {
-                return Err(format!("the cached quota of {at} is wrong"));
-            }
-        }
-        for (&(file, place), &count) in self.names_by_place.iter() {
-            if !fresh.gains_of_growth(file, 1).contains(&(place, Amount::growth(1, count))) {
-                return Err(format!("the cached quotas of {file} are wrong"));
-            }
-        }
-        Ok(())
-    }
-
     /// Call this just before an intent locks or unlocks a whole inode. A locked directory is a border. The directory of
     /// a locked file may be removed before the file learns that it has left, so no cache or recount may rely on it.
-    pub(crate) fn before_lock_change(&mut self, inode: InodeId) {
-        if !self.has_quotas() {
+    pub(crate) fn before_lock_change(&mut self, hierarchy: Hierarchy<'_>, inode: InodeId) {
+        if !self.has_any() {
             return;
         }
         for (place, _) in Vec::from_iter(self.cached_names(inode)) {
             self.names_by_place.remove(&(inode, place));
         }
-        if self.recorded_parent(inode).is_some() || self.recounts.get(&inode).is_some() {
-            self.take_back_unsent(inode);
-            self.before_border_change();
+        if hierarchy.namespace.recorded_parent(inode).is_some() || self.recounts.get(&inode).is_some() {
+            self.take_back_unsent(hierarchy, inode);
+            self.before_border_change(hierarchy);
         }
+    }
+}
+
+impl State {
+    /// Compares the caches with those of a replica that fills them now.
+    pub(super) fn check_quota_caches(&self) -> Result<(), String> {
+        if !self.quotas.has_any() {
+            return Ok(());
+        }
+        let pending = BTreeMap::from_iter(self.quotas.pending_sums(hierarchy!(self)));
+        if let Some((at, _)) = self
+            .quotas
+            .place_use
+            .iter()
+            .find(|(at, used)| self.quotas.count_use(hierarchy!(self), **at, &pending) != **used)
+        {
+            return Err(format!("the cached use of {at} differs from its totals"));
+        }
+        let mut fresh = self.clone();
+        fresh.quotas.clear_caches();
+        for (&at, &nearest) in self.quotas.nearest_places.iter() {
+            if self.namespace.directory(at).is_err()
+                || fresh.quotas.nearest_place(hierarchy!(fresh), at) != nearest
+            {
+                return Err(format!("the cached quota of {at} is wrong"));
+            }
+        }
+        for (&(file, place), &count) in self.quotas.names_by_place.iter() {
+            if !fresh
+                .quotas
+                .gains_of_growth(hierarchy!(fresh), file, 1)
+                .contains(&(place, Amount::growth(1, count)))
+            {
+                return Err(format!("the cached quotas of {file} are wrong"));
+            }
+        }
+        Ok(())
     }
 }

@@ -3,7 +3,7 @@
 //! So an allowance below no quota needs no renewal, and a cluster that has never had a quota needs no allowances.
 
 use crate::store::field::keyed_records;
-use crate::{State, fields};
+use crate::{Layout, Quotas, Scalars, State, fields};
 use mooseng_core::id::GroupId;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -17,13 +17,13 @@ fields!(struct QuotaVersion { known, unannounced });
 // One record, under the root group's number.
 keyed_records! { 169 => QuotaVersion: GroupId, }
 
-impl State {
+impl Quotas {
     /// May the cluster have a quota?
-    pub fn has_quotas(&self) -> bool {
-        !(self.quota_version.is_empty() && self.quotas.is_empty())
+    pub fn has_any(&self) -> bool {
+        !(self.quota_version.is_empty() && self.records.is_empty())
     }
 
-    pub fn quota_version(&self) -> u64 {
+    pub fn version(&self) -> u64 {
         self.version_record().known
     }
 
@@ -37,7 +37,7 @@ impl State {
     }
 
     pub(crate) fn learn_quota_version(&mut self, known: u64) {
-        if known > self.quota_version() {
+        if known > self.version() {
             self.quota_version.insert(GroupId::ROOT, QuotaVersion { known, ..self.version_record() });
         }
     }
@@ -50,11 +50,11 @@ impl State {
         }
     }
 
-    pub(super) fn outdate_allowances(&mut self) {
-        if self.group() == GroupId::ROOT {
-            return self.learn_quota_version(self.quota_version().saturating_add(1));
+    pub(super) fn outdate_allowances(&mut self, layout: &Layout, scalars: &Scalars) {
+        if layout.group() == GroupId::ROOT {
+            return self.learn_quota_version(self.version().saturating_add(1));
         }
-        let record = QuotaVersion { unannounced: Some(self.applied()), ..self.version_record() };
+        let record = QuotaVersion { unannounced: Some(scalars.applied), ..self.version_record() };
         self.quota_version.insert(GroupId::ROOT, record);
     }
 

@@ -16,11 +16,30 @@ mod volume_windows;
 pub use volume_windows::VolumeWindow;
 
 use crate::command::{Effect, Reply};
-use crate::{AnswerKey, CachedOutcome, CachedReply, CachingSession, Nonce, SessionRecord, State};
+use crate::store::subject::subject;
+use crate::store::tree::Tree;
+use crate::{AnswerKey, CachedOutcome, CachedReply, CachingSession, Nonce, SessionRecord, State, StateTable};
 use mooseng_core::id::{SessionId, SliceId};
 use mooseng_core::namespace::{Outcome, Refusal};
 use mooseng_core::{plant, probe};
 use mooseng_net::convert::{FailureDomain, volume_of_sequence};
+
+subject! {
+    /// The sessions, with their cached replies.
+    pub struct Sessions {
+        tables {
+            records: StateTable<SessionRecord> => pub records,
+            answers: StateTable<CachedReply> => pub answers,
+            /// The sessions whose clients cache replies under leases.
+            caching: StateTable<CachingSession> => pub(crate) caching_table,
+            volume_windows: StateTable<crate::sessions::VolumeWindow> => pub(crate) volume_windows,
+        }
+        indexes {
+            /// Sessions by their nonce.
+            nonces: Tree<Nonce, SessionId> => pub(crate) nonces,
+        }
+    }
+}
 
 /// Identifies a request across retries.
 pub(crate) struct SessionRequest {
@@ -31,11 +50,11 @@ pub(crate) struct SessionRequest {
 
 /// Opens a session. The same nonce returns the same session while that session exists.
 pub(crate) fn open(state: &mut State, nonce: Nonce, caches: bool, effects: &mut Vec<Effect>) -> Reply {
-    if let Some(session) = state.nonces.get(&nonce) {
+    if let Some(session) = state.sessions.nonces.get(&nonce) {
         probe!("session opened again under its nonce");
         return Reply::Session { session: *session };
     }
-    if state.sessions.len() as u64 >= state.config.sessions_max {
+    if state.sessions.records.len() as u64 >= state.config.sessions_max {
         probe!("no more sessions");
         return Reply::TooManySessions;
     }
@@ -52,14 +71,14 @@ pub(crate) fn register(
     map_index: u64,
     effects: &mut Vec<Effect>,
 ) -> Reply {
-    if state.has_session(session) {
+    if state.sessions.contains(session) {
         return Reply::Done;
     }
-    let is_outdated = map_index < state.map_index();
-    if is_outdated || state.nonces.contains(&nonce) {
+    let is_outdated = map_index < state.layout.map_index();
+    if is_outdated || state.sessions.nonces.contains(&nonce) {
         return Reply::Refused(Refusal::Conflict);
     }
-    if state.sessions.len() as u64 >= state.config.sessions_max {
+    if state.sessions.records.len() as u64 >= state.config.sessions_max {
         return Reply::TooManySessions;
     }
     add(state, (session, nonce, caches), effects);
@@ -68,11 +87,11 @@ pub(crate) fn register(
 
 fn add(state: &mut State, (session, nonce, caches): (SessionId, Nonce, bool), effects: &mut Vec<Effect>) {
     state.scalars.next_session = state.scalars.next_session.max(session.0 + 1);
-    let before = state.sessions.insert(session, SessionRecord { nonce, low_water: 1 });
+    let before = state.sessions.records.insert(session, SessionRecord { nonce, low_water: 1 });
     assert!(before.is_none(), "{session:?} was allocated twice");
-    state.nonces.insert(nonce, session);
+    state.sessions.nonces.insert(nonce, session);
     if caches {
-        state.caching.insert(session, CachingSession);
+        state.sessions.caching.insert(session, CachingSession);
     }
     effects.push(Effect::SessionOpened(session));
 }
@@ -80,13 +99,13 @@ fn add(state: &mut State, (session, nonce, caches): (SessionId, Nonce, bool), ef
 /// Removes a session with its cached replies, pending slices, locks and delegations. Returns false if it does not exist.
 pub(crate) fn end(state: &mut State, session: SessionId) -> bool {
     state.end_tenure(session);
-    let Some(record) = state.sessions.remove(&session) else { return false };
-    let nonce = state.nonces.remove(&record.nonce);
+    let Some(record) = state.sessions.records.remove(&session) else { return false };
+    let nonce = state.sessions.nonces.remove(&record.nonce);
     assert_eq!(nonce, Some(session), "every session is indexed by its nonce");
-    state.caching.remove(&session);
+    state.sessions.caching.remove(&session);
     drop_replies(state, session, 0, None);
-    state.remove_windows(session);
-    state.release_locks(session);
+    state.sessions.remove_windows(session);
+    state.locks.release(session);
     state.end_in_volumes(session);
     plant!("pending-slices-never-collected", forget_pending(state, session), ());
     true
@@ -94,37 +113,37 @@ pub(crate) fn end(state: &mut State, session: SessionId) -> bool {
 
 /// Sets whether a session may hold leases. Returns `None` if it does not exist.
 pub(crate) fn set_caching(state: &mut State, session: SessionId, caches: bool) -> Option<Effect> {
-    state.sessions.get(&session)?;
+    state.sessions.records.get(&session)?;
     if caches {
-        state.caching.insert(session, CachingSession);
+        state.sessions.caching.insert(session, CachingSession);
         Some(Effect::CachingEnabled(session))
     } else {
-        state.caching.remove(&session);
+        state.sessions.caching.remove(&session);
         Some(Effect::CachingDisabled(session))
     }
 }
 
 /// Forgets a session's uncommitted slices: at most `pending_max`.
 fn forget_pending(state: &mut State, session: SessionId) {
-    let slices: Vec<SliceId> = state.pending_slices(session).collect();
+    let slices: Vec<SliceId> = state.data.pending_slices(session).collect();
     for slice in slices {
         probe!("a session ends with pending slices");
-        state.take_pending(slice);
+        state.data.take_pending(slice);
     }
 }
 
 /// The cached reply to an executed request. A lagging replica may not have it yet, and only a resync takes it back.
 pub fn answered(state: &State, session: SessionId, sequence: u64) -> Option<Reply> {
-    if state.is_reply_lost(session, sequence) {
+    if state.sessions.is_reply_lost(session, sequence) {
         return Some(Reply::AnswerGone);
     }
-    let cached = state.answers.get(&AnswerKey { session, sequence })?;
+    let cached = state.sessions.answers.get(&AnswerKey { session, sequence })?;
     Some(Reply::Outcome { outcome: cached.result.outcome(), index: cached.index })
 }
 
 /// Has the client abandoned this request? If so, it can no longer be executed.
 pub fn is_abandoned(state: &State, session: SessionId, sequence: u64) -> bool {
-    state.low_water(session, sequence).is_none_or(|low_water| sequence < low_water)
+    state.sessions.low_water(session, sequence).is_none_or(|low_water| sequence < low_water)
 }
 
 /// Executes a request unless it was executed before, and caches the reply.
@@ -146,7 +165,7 @@ pub(crate) fn execute_or_defer(
     execute: impl FnOnce(&mut State) -> Result<Outcome, Reply>,
 ) -> Reply {
     let SessionRequest { session, sequence, low_water } = *request;
-    let Some(known) = state.low_water(session, sequence) else {
+    let Some(known) = state.sessions.low_water(session, sequence) else {
         probe!("request of a session that is gone");
         return Reply::UnknownSession;
     };
@@ -162,9 +181,9 @@ pub(crate) fn execute_or_defer(
     }
     if low_water > known {
         if let Some(volume) = volume {
-            state.advance_window(session, volume, low_water);
+            state.sessions.advance_window(session, volume, low_water);
         } else {
-            state.sessions.change(&session, |record| record.low_water = low_water);
+            state.sessions.records.change(&session, |record| record.low_water = low_water);
         }
         let first = volume.map_or(0, |volume| FailureDomain::Volume(volume).range_start());
         plant!("answers-never-forgotten", drop_replies(state, session, first, Some(low_water)), ());
@@ -181,19 +200,19 @@ pub(crate) fn execute_or_defer(
         Ok(outcome) => outcome,
         Err(reply) => return reply,
     };
-    if let Some(shortage) = state.shortage.take() {
+    if let Some(shortage) = state.current.shortage.take() {
         return Reply::NeedsAllowance(shortage);
     }
     let result = CachedOutcome::of(&outcome);
-    state.answers.insert(AnswerKey { session, sequence }, CachedReply { index, result });
+    state.sessions.answers.insert(AnswerKey { session, sequence }, CachedReply { index, result });
     Reply::Outcome { outcome, index }
 }
 
 /// Drops the cached replies from `first` on, up to a sequence number or to the end.
 fn drop_replies(state: &mut State, session: SessionId, first: u64, below: Option<u64>) {
-    while let Some(key) = state.oldest_answer(session, first)
+    while let Some(key) = state.sessions.oldest_answer(session, first)
         && below.is_none_or(|below| key.sequence < below)
     {
-        state.answers.remove(&key);
+        state.sessions.answers.remove(&key);
     }
 }

@@ -1,7 +1,9 @@
 //! The small records: sessions, cached replies, id counters, and allocated replica ids.
 
-use crate::fields;
+use crate::exports::owner_of;
 use crate::store::field::keyed_records;
+use crate::{Sessions, fields};
+use mooseng_core::capability::PrincipalId;
 use mooseng_core::delegation::BatchAnswer;
 use mooseng_core::id::{ReplicaId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::namespace::{Answer, Attr, Outcome, Refusal};
@@ -109,4 +111,63 @@ keyed_records! {
     5 => CachedReply: AnswerKey,
     6 => AllocatedReplica: ServerId,
     16 => CachingSession: SessionId,
+}
+
+impl Sessions {
+    pub fn count(&self) -> usize {
+        self.records.len()
+    }
+
+    /// All sessions, in order.
+    pub fn ids(&self) -> impl Iterator<Item = SessionId> + '_ {
+        self.records.iter().map(|(id, _)| *id)
+    }
+
+    /// Every session that may hold leases, in order.
+    pub fn caching(&self) -> impl Iterator<Item = SessionId> + '_ {
+        self.caching.iter().map(|(id, _)| *id)
+    }
+
+    pub fn caches(&self, session: SessionId) -> bool {
+        self.caching.get(&session).is_some()
+    }
+
+    pub fn contains(&self, session: SessionId) -> bool {
+        self.records.get(&session).is_some()
+    }
+
+    /// The number of cached replies of all sessions.
+    pub fn answers_count(&self) -> usize {
+        self.answers.len()
+    }
+
+    /// The key of a session's oldest cached reply.
+    pub(crate) fn oldest_answer(&self, session: SessionId, first: u64) -> Option<AnswerKey> {
+        let (key, _) = self.answers.first_from(&AnswerKey { session, sequence: first })?;
+        (key.session == session).then_some(*key)
+    }
+
+    pub fn of_principal(&self, principal: PrincipalId) -> impl Iterator<Item = SessionId> + '_ {
+        let first: Nonce = (u128::from(principal.0) << 64).to_be_bytes();
+        let own = self.nonces.iter_from(&first).take_while(move |(nonce, _)| owner_of(nonce) == principal);
+        own.map(|(_, session)| *session)
+    }
+
+    pub fn owner(&self, session: SessionId) -> Option<PrincipalId> {
+        self.records.get(&session).map(|record| owner_of(&record.nonce))
+    }
+
+    /// After an image was read. The error names what is invalid.
+    pub(crate) fn rebuild_indexes(&mut self) -> Result<(), &'static str> {
+        for (id, session) in self.records.iter() {
+            if self.nonces.insert(session.nonce, *id).is_some() {
+                return Err("session (duplicate nonce)");
+            }
+        }
+        if self.caching().all(|session| self.contains(session)) {
+            Ok(())
+        } else {
+            Err("caching session (unknown id)")
+        }
+    }
 }

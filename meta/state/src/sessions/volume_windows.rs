@@ -1,7 +1,7 @@
 //! A session's window of sequence numbers for each volume. Like the cached replies, it stays in its group.
 
 use crate::store::field::keyed_records;
-use crate::{AnswerKey, State, fields};
+use crate::{AnswerKey, Sessions, State, fields};
 use mooseng_core::id::{SessionId, Slot, VolumeId};
 use mooseng_net::convert::volume_of_sequence;
 use mooseng_volume::Position;
@@ -19,7 +19,7 @@ pub struct VolumeWindow {
 fields!(struct VolumeWindow { low_water, shown, lost });
 keyed_records! { 205 => VolumeWindow: (SessionId, Slot), }
 
-impl State {
+impl Sessions {
     pub fn windows_of(&self, session: SessionId) -> impl Iterator<Item = (Slot, &VolumeWindow)> {
         let windows = self.volume_windows.iter_from(&(session, Slot::default()));
         windows.take_while(move |(key, _)| key.0 == session).map(|(key, window)| (key.1, window))
@@ -27,14 +27,9 @@ impl State {
 
     /// The low water mark of the window that has this sequence number. `None` if the session does not exist.
     pub(crate) fn low_water(&self, session: SessionId, sequence: u64) -> Option<u64> {
-        let record = self.sessions.get(&session)?;
+        let record = self.records.get(&session)?;
         let Some(volume) = volume_of_sequence(sequence) else { return Some(record.low_water) };
         Some(self.volume_windows.get(&(session, volume.slot())).map_or(0, |window| window.low_water))
-    }
-
-    /// Only a volume that exists gets a window. That limits the cached replies of a session.
-    pub(super) fn may_have_window(&self, session: SessionId, volume: VolumeId) -> bool {
-        self.volume_windows.get(&(session, volume.slot())).is_some() || self.inodes.contains(&volume.root())
     }
 
     pub(super) fn advance_window(&mut self, session: SessionId, volume: VolumeId, low_water: u64) {
@@ -85,5 +80,13 @@ impl State {
         volume_of_sequence(sequence)
             .and_then(|volume| self.volume_windows.get(&(session, volume.slot())))
             .is_some_and(|window| window.lost.contains(&sequence))
+    }
+}
+
+impl State {
+    /// Only a volume that exists gets a window. That limits the cached replies of a session.
+    pub(super) fn may_have_window(&self, session: SessionId, volume: VolumeId) -> bool {
+        self.sessions.volume_windows.get(&(session, volume.slot())).is_some()
+            || self.namespace.inodes().contains(&volume.root())
     }
 }

@@ -26,10 +26,24 @@ pub(crate) mod tests;
 
 pub use pieces::EditPieces;
 
-use crate::{SlotSet, State};
+use crate::store::subject::subject;
+use crate::{Arrival, Balancing, Departure, SlotSet, State, StateTable};
 use mooseng_core::id::Slot;
 use mooseng_core::limit;
 use mooseng_core::slot_table::Ownership;
+
+subject! {
+    /// The slot moves that this group takes part in.
+    pub struct Moves {
+        tables {
+            /// One record, while slots move out of this group.
+            departure: StateTable<Departure>,
+            /// The last move from each other group.
+            arrivals: StateTable<Arrival> => pub(crate) arrivals,
+            balancing: StateTable<Balancing>,
+        }
+    }
+}
 
 /// Why a group refuses slots.
 pub const TARGET_IS_FULL: &str = "is short of disk space or memory; choose another, or try again later";
@@ -55,12 +69,12 @@ pub struct Batch {
 /// Takes the group's slots from the start of `wanted`, up to `slots_max`.
 pub fn select(state: &State, wanted: impl IntoIterator<Item = Slot>, slots_max: usize) -> Batch {
     let mut batch = Batch::default();
-    for slot in wanted.into_iter().filter(|slot| state.owns_slot(*slot)) {
-        if state.ownership(slot).epoch >= Ownership::EPOCH_MAX {
+    for slot in wanted.into_iter().filter(|slot| state.layout.owns_slot(*slot)) {
+        if state.layout.ownership(slot).epoch >= Ownership::EPOCH_MAX {
             batch.staying.push((slot, Immovable::NoEpochLeft));
             continue;
         }
-        let records = batch.records + state.slot_summary(slot).records;
+        let records = batch.records + state.slot_summary(Some(slot)).records;
         if !batch.slots.is_empty() && (records > limit!(BATCH_RECORDS, 8) || batch.slots.len() >= slots_max) {
             break;
         }

@@ -4,7 +4,7 @@ use crate::store::field::keyed_records;
 use mooseng_core::level::Level;
 
 use crate::undo::Numbers;
-use crate::{SlotSet, State, fields};
+use crate::{Layout, Moves, SlotSet, State, fields};
 use bytes::Bytes;
 use mooseng_core::age::ClockHistory;
 use mooseng_core::id::{GroupId, SessionId, Slot};
@@ -95,19 +95,15 @@ impl Departure {
     }
 }
 
-impl State {
-    pub fn departure(&self) -> Option<&Departure> {
-        self.departure.get(&self.group())
-    }
-
-    /// The departure with this id, if it has no outcome yet.
-    pub fn pending_departure(&self, id: MoveId) -> Option<&Departure> {
-        self.departure().filter(|departure| departure.id == id && departure.outcome == MoveOutcome::Pending)
+impl Moves {
+    pub fn departure(&self, layout: &Layout) -> Option<&Departure> {
+        self.departure.get(&layout.group())
     }
 
     /// Is the slot paused for its release? A change of its records would abort the move.
-    pub fn is_frozen(&self, slot: Slot) -> bool {
-        self.departure().is_some_and(|departure| departure.is_frozen && departure.epochs.contains_key(&slot))
+    pub fn is_frozen(&self, layout: &Layout, slot: Slot) -> bool {
+        self.departure(layout)
+            .is_some_and(|departure| departure.is_frozen && departure.epochs.contains_key(&slot))
     }
 
     pub fn is_balancing(&self) -> bool {
@@ -125,5 +121,19 @@ impl State {
     pub fn arriving(&self) -> Option<MoveId> {
         let (source, arrival) = self.arrivals.iter().find(|(_, arrival)| arrival.is_open)?;
         Some(MoveId { source: *source, index: arrival.index })
+    }
+
+    pub(crate) fn forget_all(&mut self) {
+        self.departure = Default::default();
+        self.arrivals = Default::default();
+    }
+}
+
+impl State {
+    /// The departure with this id, if it has no outcome yet.
+    pub fn pending_departure(&self, id: MoveId) -> Option<&Departure> {
+        self.moves
+            .departure(&self.layout)
+            .filter(|departure| departure.id == id && departure.outcome == MoveOutcome::Pending)
     }
 }

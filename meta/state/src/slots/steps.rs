@@ -2,7 +2,7 @@
 
 use crate::command::{Reply, SlotCommand};
 use crate::store::edits::RecordEdit;
-use crate::{Arrival, Balancing, Departure, Field, MoveId, MoveOutcome, Reader, State};
+use crate::{Arrival, Balancing, Departure, Field, MoveId, MoveOutcome, Reader, State, hierarchy};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, SessionId, Slot};
 use mooseng_core::namespace::Refusal;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 const EDIT_BYTES_MAX: usize = 128 << 10;
 
 pub(crate) fn apply(state: &mut State, command: &SlotCommand) -> Result<Reply, Refusal> {
-    let group = state.group();
+    let group = state.layout.group();
     match command {
         SlotCommand::Begin { target, slots } => begin(state, *target, slots)?,
         SlotCommand::Stage { level, .. } if *level != state.level() => return Err(Refusal::Unsupported),
@@ -26,15 +26,15 @@ pub(crate) fn apply(state: &mut State, command: &SlotCommand) -> Result<Reply, R
         SlotCommand::Abort(id) => abort(state, *id),
         SlotCommand::Finish(departure) => return finish(state, departure),
         SlotCommand::Forget(id) => {
-            if state.departure().is_some_and(|departure| departure.id == *id) {
-                state.departure.remove(&group);
+            if state.moves.departure(&state.layout).is_some_and(|departure| departure.id == *id) {
+                state.moves.departure.remove(&group);
             }
         }
-        SlotCommand::SetBalancing(is_on) => _ = state.balancing.insert(group, Balancing(*is_on)),
+        SlotCommand::SetBalancing(is_on) => _ = state.moves.balancing.insert(group, Balancing(*is_on)),
         SlotCommand::Learn(lines) => {
             for (slot, line) in lines {
-                if state.may_learn(*slot, *line) {
-                    state.set_owner(*slot, *line);
+                if state.layout.may_learn(*slot, *line) {
+                    state.layout.set_owner(*slot, *line);
                 }
             }
         }
@@ -43,32 +43,33 @@ pub(crate) fn apply(state: &mut State, command: &SlotCommand) -> Result<Reply, R
 }
 
 fn begin(state: &mut State, target: GroupId, slots: &[Slot]) -> Result<(), Refusal> {
-    let id = MoveId { source: state.group(), index: state.applied() };
-    let may_move =
-        |slot: &Slot| state.owns_slot(*slot) && state.ownership(*slot).epoch < Ownership::EPOCH_MAX;
-    if state.departure().is_some() || target == id.source || !slots.iter().all(may_move) {
+    let id = MoveId { source: state.layout.group(), index: state.applied() };
+    let may_move = |slot: &Slot| {
+        state.layout.owns_slot(*slot) && state.layout.ownership(*slot).epoch < Ownership::EPOCH_MAX
+    };
+    if state.moves.departure(&state.layout).is_some() || target == id.source || !slots.iter().all(may_move) {
         return Err(Refusal::Conflict);
     }
-    let epochs = slots.iter().map(|slot| (*slot, state.ownership(*slot).epoch + 1)).collect();
+    let epochs = slots.iter().map(|slot| (*slot, state.layout.ownership(*slot).epoch + 1)).collect();
     let departure = Departure {
         id,
         target,
         epochs,
         level: state.level(),
         is_frozen: false,
-        quota_version: state.quota_version(),
-        snapshot_numbers: state.snapshot_numbers(None),
+        quota_version: state.quotas.version(),
+        snapshot_numbers: state.undo.snapshot_numbers(None),
         clock: Default::default(),
         outcome: MoveOutcome::Pending,
     };
-    state.departure.insert(id.source, departure);
+    state.moves.departure.insert(id.source, departure);
     Ok(())
 }
 
 /// Returns the hash of the staged records. A group stages one move at a time.
 fn stage(state: &mut State, id: MoveId, number: u64, edits: &[u8]) -> Result<u128, Refusal> {
-    let mut arrival = state.arrivals.get(&id.source).cloned().unwrap_or_default();
-    match state.arriving() {
+    let mut arrival = state.moves.arrivals.get(&id.source).cloned().unwrap_or_default();
+    match state.moves.arriving() {
         Some(open) if open == id => {}
         None if id.index > arrival.index => {
             arrival = Arrival { index: id.index, is_open: true, ..Arrival::default() };
@@ -88,24 +89,24 @@ fn stage(state: &mut State, id: MoveId, number: u64, edits: &[u8]) -> Result<u12
     }
     let hash = staged.summary().hash;
     let rest = Bytes::copy_from_slice(&rest[..rest.len().min(EDIT_BYTES_MAX)]);
-    state.arrivals.insert(id.source, Arrival { pieces: number + 1, hash, rest, ..arrival });
+    state.moves.arrivals.insert(id.source, Arrival { pieces: number + 1, hash, rest, ..arrival });
     Ok(hash)
 }
 
 fn freeze(state: &mut State, id: MoveId) -> Result<(), Refusal> {
     let departure = state.pending_departure(id).ok_or(Refusal::Conflict)?;
-    if state.has_intents_in(&departure.slots()) || state.has_delegations() {
+    if state.has_intents_in(&departure.slots()) || state.delegations.has_any() {
         return Err(Refusal::Conflict);
     }
-    state.before_border_change();
-    state.departure.change(&id.source, |departure| departure.is_frozen = true);
+    state.quotas.before_border_change(hierarchy!(state));
+    state.moves.departure.change(&id.source, |departure| departure.is_frozen = true);
     Ok(())
 }
 
 fn abort(state: &mut State, id: MoveId) {
     if state.pending_departure(id).is_some() {
-        state.before_border_change();
-        state.departure.change(&id.source, |departure| {
+        state.quotas.before_border_change(hierarchy!(state));
+        state.moves.departure.change(&id.source, |departure| {
             departure.is_frozen = false;
             departure.outcome = MoveOutcome::Aborted;
         });
@@ -127,27 +128,29 @@ fn release(
     if !departure.is_frozen || !is_unchanged || has_outbox || state.has_intents_in(&slots) {
         return Err(Refusal::Conflict);
     }
-    state.before_border_change();
+    state.quotas.before_border_change(hierarchy!(state));
     let records = state.take_slots(&slots);
     state.discard(records);
     departure.is_frozen = false;
-    departure.lines().for_each(|(slot, line)| state.set_owner(slot, line));
+    departure.lines().for_each(|(slot, line)| state.layout.set_owner(slot, line));
     departure.outcome = MoveOutcome::Released { hash, sessions };
-    departure.snapshot_numbers = state.snapshot_numbers(None);
+    departure.snapshot_numbers = state.undo.snapshot_numbers(None);
     departure.clock = state.clock().clone();
-    state.departure.insert(id.source, departure.clone());
+    state.moves.departure.insert(id.source, departure.clone());
     Ok(Reply::SlotsMoved(Box::new(departure)))
 }
 
 fn finish(state: &mut State, departure: &Departure) -> Result<Reply, Refusal> {
     let id = departure.id;
-    let arrival = state.arrivals.get(&id.source).cloned().unwrap_or_default();
+    let arrival = state.moves.arrivals.get(&id.source).cloned().unwrap_or_default();
     let is_staged = arrival.is_open && arrival.index == id.index;
-    if !is_staged && state.has_finished(id) {
+    if !is_staged && state.moves.has_finished(id) {
         return Ok(Reply::Done);
     }
     let is_next = |(slot, line): (Slot, Ownership)| {
-        line.group == state.group() && !state.owns_slot(slot) && line.epoch > state.ownership(slot).epoch
+        line.group == state.layout.group()
+            && !state.layout.owns_slot(slot)
+            && line.epoch > state.layout.ownership(slot).epoch
     };
     let acquires = match departure.outcome {
         MoveOutcome::Aborted if is_staged == arrival.is_open => false,
@@ -158,16 +161,16 @@ fn finish(state: &mut State, departure: &Departure) -> Result<Reply, Refusal> {
         }
         _ => return Err(Refusal::Invalid),
     };
-    state.arrivals.insert(id.source, Arrival { index: id.index, ..Arrival::default() });
+    state.moves.arrivals.insert(id.source, Arrival { index: id.index, ..Arrival::default() });
     if !is_staged {
         return Ok(Reply::Done);
     }
     let mut staged = Arc::unwrap_or_clone(std::mem::take(&mut state.staged));
     if acquires {
-        state.before_border_change();
-        departure.lines().for_each(|(slot, line)| state.set_owner(slot, line));
+        state.quotas.before_border_change(hierarchy!(state));
+        departure.lines().for_each(|(slot, line)| state.layout.set_owner(slot, line));
         state.scalars.clock.adopt(&departure.clock);
-        state.learn_quota_version(departure.quota_version);
+        state.quotas.learn_quota_version(departure.quota_version);
         state.put_slots(&departure.slots(), &mut staged);
         plant!(
             "slot-moves-without-its-number",

@@ -39,8 +39,11 @@ fn a_slot_leaves_and_returns_with_all_its_records() {
         (SliceState::Unknown, SliceState::Live)
     );
     move_slots(&mut target, &mut source, &slots);
-    assert_eq!((source.hash_of(&slots), source.usage(), target.records_count()), (hash, before.usage(), 0));
-    assert_eq!((source.ownership(files[1].slot()).epoch, check(&source)), (3, Ok(())));
+    assert_eq!(
+        (source.hash_of(&slots), source.data.usage(), target.records_count()),
+        (hash, before.data.usage(), 0)
+    );
+    assert_eq!((source.layout.ownership(files[1].slot()).epoch, check(&source)), (3, Ok(())));
 }
 
 #[test]
@@ -99,7 +102,7 @@ fn an_ended_session_leaves_nothing_at_the_target() {
     );
     move_slots(&mut source, &mut target, &[files[0].slot()].into());
     assert_eq!(check(&target), Ok(()));
-    assert!(!target.has_session(SESSION));
+    assert!(!target.sessions.contains(SESSION));
 }
 
 #[test]
@@ -144,7 +147,7 @@ fn the_target_may_restart_from_its_image_after_any_piece() {
     }
     log(&mut source, SlotCommand::Release { id, hash, sessions: None });
     conclude(&mut source, &mut target);
-    assert_eq!((check(&target), target.usage()), (Ok(()), older.usage()));
+    assert_eq!((check(&target), target.data.usage()), (Ok(()), older.data.usage()));
 }
 
 #[test]
@@ -155,7 +158,7 @@ fn the_work_of_the_pause_does_not_grow_with_the_slot() {
         for number in 0..count {
             let file = fixtures::create(&mut source, InodeId::ROOT, &number.to_string());
             let slice = write(&mut source, file);
-            source.take_pending(slice.plus(1).unwrap());
+            source.data.take_pending(slice.plus(1).unwrap());
         }
         let id = begin(&mut source, &target, &slots);
         stage(&mut target, id, &fixtures::slots::edits(None, &source, &slots));
@@ -188,11 +191,10 @@ fn a_release_and_an_arrival_neither_copy_nor_free_records() {
     drop(earlier);
     assert!(!discarded.is_shared());
     conclude(&mut source, &mut target);
-    assert!(
-        files
-            .iter()
-            .all(|file| std::ptr::eq(staged.inodes.get(file).unwrap(), target.inodes.get(file).unwrap()))
-    );
+    assert!(files.iter().all(|file| std::ptr::eq(
+        staged.namespace.inodes.get(file).unwrap(),
+        target.namespace.inodes.get(file).unwrap()
+    )));
 }
 
 #[test]
@@ -200,13 +202,13 @@ fn a_backup_of_one_group_holds_its_slices_in_other_groups_until_it_ends() {
     let (mut source, file) = with_file();
     let (slice, before) = (write(&mut source, file), source.held_backups());
     apply_next(&mut source, CommandKind::Backup(BackupCommand::Begin));
-    let barrier = GroupCommand::Barrier { backup: source.running_backup() };
+    let barrier = GroupCommand::Barrier { backup: source.backups.running() };
     apply_next(&mut source, CommandKind::Groups(barrier));
     let mut target = second_group(&source);
     write(&mut source, file);
     move_slots(&mut source, &mut target, &[file.slot()].into());
     assert_eq!((check(&source), check(&target)), (Ok(()), Ok(())));
-    let (during, index) = (source.held_backups(), source.running_backup().unwrap());
+    let (during, index) = (source.held_backups(), source.backups.running().unwrap());
     apply_next(&mut source, CommandKind::Backup(BackupCommand::Abort { index }));
     let needed = [before, during, source.held_backups()].map(|held| {
         apply_next(&mut target, CommandKind::Groups(GroupCommand::EndBackups(held)));

@@ -92,7 +92,7 @@ impl Ancestors {
 impl State {
     /// `None` if another group owns the directory. Above a volume, the way goes on in the live tree.
     pub fn level_of(&self, view: View, directory: InodeId) -> Option<Level> {
-        if !self.owns(directory) {
+        if !self.layout.owns(directory) {
             return None;
         }
         let past = match view {
@@ -100,9 +100,12 @@ impl State {
             View::Live | View::Trash => None,
         };
         let state = past.as_ref().unwrap_or(self);
-        let restriction = state.inodes.get(&directory).and_then(|record| {
-            let acl =
-                state.acl(directory, record, AclKind::Access).map(|acl| acl.encode()).unwrap_or_default();
+        let restriction = state.namespace.inodes().get(&directory).and_then(|record| {
+            let acl = state
+                .namespace
+                .acl(directory, record, AclKind::Access)
+                .map(|acl| acl.encode())
+                .unwrap_or_default();
             // After its header, each entry has a tag, the permissions and an ID.
             let is_open =
                 record.mode & 0o111 == 0o111 && acl.iter().skip(4 + 2).step_by(8).all(|bits| bits & 1 == 1);
@@ -112,7 +115,7 @@ impl State {
             };
             (!is_open).then(|| Box::new(Restriction { mode, uid: record.uid, gid: record.gid, acl }))
         });
-        let parent = state.recorded_parent(directory).filter(|parent| *parent != directory);
+        let parent = state.namespace.recorded_parent(directory).filter(|parent| *parent != directory);
         let parent = parent.map(|parent| (if is_root(directory) { View::Live } else { view }, parent));
         Some(Level { directory: Ancestor { inode: directory, restriction }, parent })
     }

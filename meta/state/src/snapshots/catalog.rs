@@ -2,7 +2,7 @@
 
 use crate::store::field::keyed_records;
 use crate::store::tree::Tree;
-use crate::{State, StateTable, fields};
+use crate::{Layout, Snapshots, State, StateTable, fields};
 use bytes::Bytes;
 use mooseng_core::history::{Snapshot, SnapshotNumber};
 use mooseng_core::id::{GroupId, InodeId, VolumeId};
@@ -183,11 +183,11 @@ impl Catalog {
     }
 }
 
-impl State {
+impl Snapshots {
     /// Empty, unless this is the root group.
     pub fn catalog(&self) -> Catalog {
         Catalog {
-            records: self.snapshots.clone(),
+            records: self.records.clone(),
             by_root: self.snapshots_by_root.clone(),
             by_name: self.snapshots_by_name.clone(),
             schedules: self.schedules.clone(),
@@ -200,26 +200,26 @@ impl State {
         self.catalog_numbers.get(&()).copied().unwrap_or_default()
     }
 
-    pub(super) fn add_snapshot(&mut self, number: SnapshotNumber, record: SnapshotRecord) {
-        self.index_snapshot(number, &record.request);
-        self.snapshots.insert(number, record);
+    pub(super) fn add(&mut self, number: SnapshotNumber, record: SnapshotRecord) {
+        self.index(number, &record.request);
+        self.records.insert(number, record);
     }
 
-    fn index_snapshot(&mut self, number: SnapshotNumber, request: &SnapshotRequest) {
+    fn index(&mut self, number: SnapshotNumber, request: &SnapshotRequest) {
         self.snapshots_by_root.insert((request.root, Reverse(number)), ());
         self.snapshots_by_name.insert((request.root, request.name.clone()), number);
     }
 
-    pub(crate) fn remove_snapshot(&mut self, number: SnapshotNumber) {
-        let Some(SnapshotRecord { request, .. }) = self.snapshots.remove(&number) else { return };
+    pub(crate) fn remove(&mut self, number: SnapshotNumber) {
+        let Some(SnapshotRecord { request, .. }) = self.records.remove(&number) else { return };
         self.snapshots_by_root.remove(&(request.root, Reverse(number)));
         self.snapshots_by_name.remove(&(request.root, request.name));
     }
 
     /// An operator's removal.
-    pub(super) fn end_snapshot(&mut self, number: SnapshotNumber) {
-        let Some(SnapshotRecord { request, .. }) = self.snapshots.get(&number).cloned() else { return };
-        self.remove_snapshot(number);
+    pub(super) fn end(&mut self, number: SnapshotNumber) {
+        let Some(SnapshotRecord { request, .. }) = self.records.get(&number).cloned() else { return };
+        self.remove(number);
         if request.nonce == 0 || request.is_scheduled {
             return;
         }
@@ -240,17 +240,17 @@ impl State {
         }
     }
 
-    pub(crate) fn rebuild_catalog_indexes(&mut self) {
+    pub(crate) fn rebuild_indexes(&mut self) {
         self.snapshots_by_root = Tree::default();
         self.snapshots_by_name = Tree::default();
-        for (number, record) in self.snapshots.clone().iter() {
-            self.index_snapshot(*number, &record.request);
+        for (number, record) in self.records.clone().iter() {
+            self.index(*number, &record.request);
         }
     }
 
-    pub(crate) fn check_catalog(&self) -> Result<(), String> {
+    pub(crate) fn check_catalog(&self, layout: &Layout) -> Result<(), String> {
         let catalog = self.catalog();
-        if catalog.count() > 0 && self.group() != GroupId::ROOT {
+        if catalog.count() > 0 && layout.group() != GroupId::ROOT {
             return Err("a group other than the root has a catalog".into());
         }
         if catalog.decided() > catalog.last() || catalog.after(catalog.last()).next().is_some() {

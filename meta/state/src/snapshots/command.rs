@@ -3,7 +3,7 @@
 use super::catalog::{Obstacle, SnapshotNumbers, SnapshotRecord};
 use super::schedules::ScheduleRecord;
 use crate::command::{CommandKind, GroupCommand};
-use crate::{State, fields};
+use crate::{Snapshots, State, fields};
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::Refusal;
@@ -48,39 +48,10 @@ impl From<SnapshotCommand> for CommandKind {
     }
 }
 
-impl State {
-    pub(crate) fn apply_snapshots(&mut self, command: &SnapshotCommand) -> Result<(), Refusal> {
+impl Snapshots {
+    fn commit(&mut self, number: SnapshotNumber, record: &SnapshotRecord) -> Result<(), Refusal> {
         let numbers = self.catalog_numbers();
-        match *command {
-            SnapshotCommand::Barrier(number) => return self.apply_barrier(number),
-            _ if self.group() != GroupId::ROOT => return Err(Refusal::Invalid),
-            SnapshotCommand::Begin { after, last } if after == numbers.last && after < last => {
-                self.catalog_numbers.insert((), SnapshotNumbers { decided: after, last });
-            }
-            SnapshotCommand::Commit { number, ref record } => return self.commit_snapshot(number, record),
-            SnapshotCommand::Decide(last) if last == numbers.last => self.decide_snapshot_numbers(last),
-            SnapshotCommand::Begin { .. } | SnapshotCommand::Decide(_) => return Err(Refusal::Conflict),
-            SnapshotCommand::Remove(number) => self.end_snapshot(number),
-            SnapshotCommand::Schedule { root, ref record } => {
-                return self.set_schedule(root, record.as_deref());
-            }
-        }
-        Ok(())
-    }
-
-    /// Refuses a second entry for a number, because the snapshot has the state of the first.
-    fn apply_barrier(&mut self, number: SnapshotNumber) -> Result<(), Refusal> {
-        let has_intent = plant!("barrier-ignores-intents", !self.intents.is_empty(), false);
-        if has_intent || number <= self.snapshot_numbers(None).current {
-            return Err(Refusal::Conflict);
-        }
-        self.raise_snapshot_number(None, number);
-        Ok(())
-    }
-
-    fn commit_snapshot(&mut self, number: SnapshotNumber, record: &SnapshotRecord) -> Result<(), Refusal> {
-        let numbers = self.catalog_numbers();
-        if number <= numbers.decided || number > numbers.last || self.snapshots.get(&number).is_some() {
+        if number <= numbers.decided || number > numbers.last || self.records.get(&number).is_some() {
             return Err(Refusal::Conflict);
         }
         let obstacle = self.catalog().obstacle(&record.request);
@@ -90,10 +61,44 @@ impl State {
             }
             Some(Obstacle::RootFull | Obstacle::ClusterFull) => return Err(Refusal::NoSpace),
             None if self.is_needless(record) => return Err(Refusal::Conflict),
-            None => self.add_snapshot(number, record.clone()),
+            None => self.add(number, record.clone()),
         }
         probe!("a snapshot is committed");
         self.prune_after(record);
+        Ok(())
+    }
+}
+
+impl State {
+    pub(crate) fn apply_snapshots(&mut self, command: &SnapshotCommand) -> Result<(), Refusal> {
+        let numbers = self.snapshots.catalog_numbers();
+        match *command {
+            SnapshotCommand::Barrier(number) => return self.apply_barrier(number),
+            _ if self.layout.group() != GroupId::ROOT => return Err(Refusal::Invalid),
+            SnapshotCommand::Begin { after, last } if after == numbers.last && after < last => {
+                self.snapshots.catalog_numbers.insert((), SnapshotNumbers { decided: after, last });
+            }
+            SnapshotCommand::Commit { number, ref record } => return self.snapshots.commit(number, record),
+            SnapshotCommand::Decide(last) if last == numbers.last => {
+                self.snapshots.decide_snapshot_numbers(last)
+            }
+            SnapshotCommand::Begin { .. } | SnapshotCommand::Decide(_) => return Err(Refusal::Conflict),
+            SnapshotCommand::Remove(number) => self.snapshots.end(number),
+            SnapshotCommand::Schedule { root, ref record } => {
+                return self.snapshots.set_schedule(root, record.as_deref());
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a second entry for a number, because the snapshot has the state of the first.
+    fn apply_barrier(&mut self, number: SnapshotNumber) -> Result<(), Refusal> {
+        let has_intent =
+            plant!("barrier-ignores-intents", !self.transactions.intents_table().is_empty(), false);
+        if has_intent || number <= self.undo.snapshot_numbers(None).current {
+            return Err(Refusal::Conflict);
+        }
+        self.raise_snapshot_number(None, number);
         Ok(())
     }
 }

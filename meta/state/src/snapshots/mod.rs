@@ -14,3 +14,23 @@ pub use catalog::{
 };
 pub use command::SnapshotCommand;
 pub use schedules::{SCHEDULES_MAX, ScheduleRecord};
+
+use crate::StateTable;
+use crate::store::subject::subject;
+
+subject! {
+    /// The list of snapshots, and their schedules.
+    pub struct Snapshots {
+        tables {
+            records: StateTable<catalog::SnapshotRecord> => pub(crate) records,
+            /// One record, once a snapshot was attempted.
+            catalog_numbers: StateTable<catalog::SnapshotNumbers>,
+            schedules: StateTable<crate::snapshots::ScheduleRecord> => pub(crate) schedules,
+            ended_requests: StateTable<catalog::EndedRequest>,
+        }
+        indexes {
+            snapshots_by_root: catalog::SnapshotsByRoot,
+            snapshots_by_name: catalog::SnapshotsByName,
+        }
+    }
+}

@@ -2,7 +2,7 @@
 
 use super::{Catalog, SnapshotRecord, SnapshotRequest};
 use crate::store::field::keyed_records;
-use crate::{State, fields};
+use crate::{Snapshots, State, fields};
 use bytes::Bytes;
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{InodeId, VolumeId};
@@ -74,7 +74,7 @@ impl Catalog {
     }
 }
 
-impl State {
+impl Snapshots {
     pub(super) fn set_schedule(
         &mut self,
         root: InodeId,
@@ -108,7 +108,7 @@ impl State {
             let snapshots = Vec::from_iter(self.catalog().of_root(root));
             for number in record.schedule.surplus(&snapshots) {
                 probe!("a schedule removes a snapshot");
-                self.remove_snapshot(number);
+                self.remove(number);
             }
             self.expect_next_after(root, new.time);
         }
@@ -132,20 +132,20 @@ mod tests {
 
     fn set(state: &mut State, keep: &str, due: WallTime) {
         let record = keep.parse().ok().map(|schedule| ScheduleRecord { schedule, path: Bytes::new(), due });
-        state.set_schedule(InodeId::ROOT, record.as_ref()).unwrap();
+        state.snapshots.set_schedule(InodeId::ROOT, record.as_ref()).unwrap();
         *state = restore(image(state)).unwrap();
     }
 
     fn due(state: &State, time: WallTime) -> Box<SnapshotRecord> {
         Box::new(SnapshotRecord {
-            request: state.catalog().due_requests(time).next().unwrap(),
+            request: state.snapshots.catalog().due_requests(time).next().unwrap(),
             time,
             ancestors: Default::default(),
         })
     }
 
     fn commit(state: &mut State, record: Box<SnapshotRecord>) -> Result<(), Refusal> {
-        let after = state.catalog().last();
+        let after = state.snapshots.catalog().last();
         let number = SnapshotNumber(after.0 + 1);
         state.apply_snapshots(&SnapshotCommand::Begin { after, last: number })?;
         state.apply_snapshots(&SnapshotCommand::Commit { number, record })
@@ -163,7 +163,7 @@ mod tests {
         for time in [0, 60] {
             let record = due(&state, at(time));
             commit(&mut state, record).unwrap();
-            assert_eq!(state.catalog().count(), ROOT_SNAPSHOTS_MAX);
+            assert_eq!(state.snapshots.catalog().count(), ROOT_SNAPSHOTS_MAX);
         }
         set(&mut state, "1h=2", at(70));
         let record = due(&state, at(120));
@@ -174,7 +174,7 @@ mod tests {
     fn a_schedule_reports_a_late_snapshot_and_prunes_only_after_a_success() {
         let mut state = State::new(StateConfig::default());
         let missed = |state: &State, times: [i64; 2]| {
-            times.map(|time| state.catalog().is_missed(InodeId::ROOT, at(time)))
+            times.map(|time| state.snapshots.catalog().is_missed(InodeId::ROOT, at(time)))
         };
         set(&mut state, "1h=3", at(10));
         assert_eq!(missed(&state, [11, 12]), [false, true]);
@@ -183,7 +183,7 @@ mod tests {
             commit(&mut state, record).unwrap();
         }
         set(&mut state, "1h=1", at(70));
-        assert_eq!(state.catalog().count(), 2);
+        assert_eq!(state.snapshots.catalog().count(), 2);
         assert_eq!(missed(&state, [121, 122]), [false, true]);
 
         let [first, second, third] = [122, 123, 180].map(|time| due(&state, at(time)));
@@ -191,6 +191,6 @@ mod tests {
         assert_eq!(commit(&mut state, second), Err(Refusal::Conflict));
         set(&mut state, "off", at(180));
         assert_eq!(commit(&mut state, third), Err(Refusal::Conflict));
-        assert_eq!(Vec::from_iter(state.catalog().all().map(|snapshot| snapshot.time)), [at(122)]);
+        assert_eq!(Vec::from_iter(state.snapshots.catalog().all().map(|snapshot| snapshot.time)), [at(122)]);
     }
 }

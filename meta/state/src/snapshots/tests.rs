@@ -39,11 +39,11 @@ fn an_aborted_number_never_gets_a_snapshot() {
     let barrier = SnapshotCommand::Barrier(SnapshotNumber(2));
     assert_eq!([(); 2].map(|()| apply_next(state, barrier.clone().into())), [Reply::Done, CONFLICT]);
     assert_eq!(commit(state, 1, record(1, "one")), Reply::Done);
-    assert_eq!(state.catalog().status(None, SnapshotNumber(2)), SnapshotStatus::NotYetKnown);
+    assert_eq!(state.snapshots.catalog().status(None, SnapshotNumber(2)), SnapshotStatus::NotYetKnown);
 
     assert_eq!(begin(state, 2, 3), Reply::Done);
     *state = restore(image(state)).unwrap();
-    assert_eq!(state.catalog().status(None, SnapshotNumber(2)), SnapshotStatus::Ended);
+    assert_eq!(state.snapshots.catalog().status(None, SnapshotNumber(2)), SnapshotStatus::Ended);
     assert_eq!(commit(state, 2, record(1, "late")), CONFLICT);
     assert_eq!(apply_next(state, SnapshotCommand::Decide(SnapshotNumber(2)).into()), CONFLICT);
     assert_eq!(commit(state, 3, record(1, "one")), Reply::Refused(Refusal::Exists));
@@ -57,10 +57,9 @@ fn a_removal_frees_a_place_at_either_limit() {
         let state = &mut State::new(StateConfig::default());
         begin(state, 0, count + 1);
         for number in 1..=count {
-            state.add_snapshot(
-                SnapshotNumber(number),
-                record(1 + u64::from(number) % roots, &number.to_string()),
-            );
+            state
+                .snapshots
+                .add(SnapshotNumber(number), record(1 + u64::from(number) % roots, &number.to_string()));
         }
         assert_eq!(commit(state, count + 1, record(1, "more")), Reply::Refused(Refusal::NoSpace));
         apply_next(state, SnapshotCommand::Remove(SnapshotNumber(1)).into());
@@ -83,7 +82,7 @@ fn a_late_request_does_not_retake_a_removed_snapshot() {
         apply_next(state, SnapshotCommand::Remove(SnapshotNumber(number)).into());
     }
     *state = restore(image(state)).unwrap();
-    assert_eq!(state.ended_requests.len(), catalog::ENDED_REQUESTS_MAX);
+    assert_eq!(state.snapshots.ended_requests.len(), catalog::ENDED_REQUESTS_MAX);
     for nonce in [3, last] {
         assert_eq!(commit(state, last + 1, with_nonce(nonce)), Reply::Refused(Refusal::Exists));
     }

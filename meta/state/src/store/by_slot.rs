@@ -59,6 +59,11 @@ impl<T: Partition> BySlot<T> {
         self.partition(slot).map(T::summary).unwrap_or_default()
     }
 
+    /// The summary of one slot, or of all.
+    pub(crate) fn summary_in(&self, slot: Option<Slot>) -> Summary {
+        slot.map_or(self.summary, |slot| self.summary_of(slot))
+    }
+
     pub fn partition(&self, slot: Slot) -> Option<&T> {
         if self.is_empty() { None } else { self.partitions.get(&slot) }
     }

@@ -9,7 +9,7 @@ use mooseng_core::id::Slot;
 /// Adds, replaces or removes one record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct RecordEdit {
-    /// The position of the table or index in [`crate::SlotRecords`].
+    /// The number of the table or index.
     pub(crate) table: u8,
     pub(crate) slot: Slot,
     pub(crate) is_removal: bool,

@@ -4,7 +4,10 @@
 use crate::data::loans::LoanSerial;
 use crate::store::field::keyed_records;
 use crate::volumes::is_root;
-use crate::{EntryKey, EntryRecord, Inode, IntentId, Item, Keyed, Orphan, State, TransactionId, fields};
+use crate::{
+    EntryKey, EntryRecord, Inode, IntentId, Item, Keyed, Orphan, State, StateTable, TransactionId,
+    Transactions, fields, hierarchy,
+};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Acl;
 use mooseng_core::namespace::rules::links::{DIRECTORY_LINKS_MIN, NameChange};
@@ -97,29 +100,43 @@ impl CommitRecord {
     }
 }
 
-impl State {
+impl Transactions {
     pub fn commit_records(&self) -> impl Iterator<Item = (IntentId, &CommitRecord)> {
         self.commit_records.iter().map(|(intent, record)| (*intent, record))
     }
 
+    pub(crate) fn commit(&mut self, intent: IntentId, record: CommitRecord) {
+        self.commit_records.insert(intent, record);
+    }
+
+    pub(crate) fn forget_commit(&mut self, intent: &IntentId) {
+        self.commit_records.remove(intent);
+    }
+
+    pub(crate) fn forget_commits(&mut self) {
+        self.commit_records = StateTable::default();
+    }
+}
+
+impl State {
     /// Removes an intent, and applies the effects of a committed transaction. Does nothing if the intent is gone.
     pub(crate) fn resolve(&mut self, intent: IntentId, commit: Option<&CommitRecord>) {
         let Some(intent) = self.remove_intent(intent) else { return };
         if let Some(commit) = commit {
             commit.edits.iter().for_each(|edit| _ = self.edit(edit.clone(), |old| commit.time.max(old)));
         }
-        self.end_reservations(&intent.items);
+        self.data.end_reservations(&self.backups, &intent.items);
     }
 
     /// Returns false if an old record is missing, or a new inode existed. `ctime` maps an old ctime to the new one.
     pub(crate) fn edit(&mut self, edit: Edit, ctime: impl Fn(WallTime) -> WallTime) -> bool {
         match edit {
-            Edit::PutEntry(entry) => _ = self.entries.insert(entry.key, entry.record),
+            Edit::PutEntry(entry) => _ = self.namespace.insert_entry(entry.key, entry.record),
             Edit::RemoveEntry { directory, cookie } => {
-                return self.entries.remove(&EntryKey { directory, cookie }).is_some();
+                return self.namespace.remove_entry(&EntryKey { directory, cookie }).is_some();
             }
             Edit::Touch { directory, links } => {
-                let changed = self.inodes.change(&directory, |record| {
+                let changed = self.namespace.change_inode(&directory, |record| {
                     record.add_links(links);
                     record.links = record.links.max(DIRECTORY_LINKS_MIN);
                     record.changed(ctime(record.ctime));
@@ -129,12 +146,14 @@ impl State {
             }
             Edit::Relink { inode, links, parent } => {
                 if let Some(target) = parent {
-                    self.before_move(inode, target);
-                    if let Some(source) = self.recorded_parent(inode).filter(|source| *source != target) {
-                        self.note_move(inode, source, ctime(WallTime(0)));
+                    self.quotas.before_move(hierarchy!(self), inode, target);
+                    if let Some(source) =
+                        self.namespace.recorded_parent(inode).filter(|source| *source != target)
+                    {
+                        self.last_moves.note(&self.undo, &self.namespace, inode, source, ctime(WallTime(0)));
                     }
                 }
-                let changed = self.inodes.change(&inode, |record| {
+                let changed = self.namespace.change_inode(&inode, |record| {
                     if record.orphaned_in().is_some() {
                         record.set_named_in(None);
                     }
@@ -148,7 +167,7 @@ impl State {
                 });
                 let Some(count) = changed.map(|record| i32::from(record.links)) else { return false };
                 if links < 0 && count == 0 {
-                    self.orphans.insert(inode, Orphan);
+                    self.namespace.add_orphan(inode);
                 } else if links > 0 && count == links {
                     probe!("an unnamed file is linked");
                     self.forget_orphan(inode);
@@ -157,24 +176,33 @@ impl State {
                 }
             }
             Edit::CreateInode { inode, acls } => {
-                acls.iter().for_each(|acl| self.acls.insert_keyed(acl));
-                return self.inodes.insert(inode.key, inode.record).is_none();
+                return self.namespace.adopt(&inode, &acls, &[]);
             }
             Edit::RecordName(change) => {
                 self.record_name(change);
-                if self.has_quotas() && self.is_orphan(change.inode) {
-                    self.limit_orphan(change.inode, change.directory);
+                if self.quotas.has_any() && self.namespace.is_orphan(change.inode) {
+                    self.quotas.limit_orphan(hierarchy!(self), &self.scalars, change.inode, change.directory);
                 }
             }
-            Edit::GrantLoans { item, serial } => self.grant_loans(&item, serial),
+            Edit::GrantLoans { item, serial } => self.data.grant_loans(&self.backups, &item, serial),
             Edit::Trash { inode, directory, expiry } => {
-                if !self.owns(directory) {
+                if !self.layout.owns(directory) {
                     self.scalars.clock.witness(ctime(WallTime(0)));
                 }
-                self.trash_inode(inode, directory, expiry, ctime(WallTime(0)));
+                self.trash.trash_inode(
+                    &self.data,
+                    &self.namespace,
+                    inode,
+                    directory,
+                    expiry,
+                    ctime(WallTime(0)),
+                );
             }
             Edit::CountOrphan { inode, directory } => {
-                return self.inodes.change(&inode, |record| record.set_named_in(Some(directory))).is_some();
+                return self
+                    .namespace
+                    .change_inode(&inode, |record| record.set_named_in(Some(directory)))
+                    .is_some();
             }
             Edit::KeepTotal(directory) => self.keep_total(directory),
             Edit::DeleteDirectory(inode) => self.remove_inode(inode),

@@ -32,7 +32,7 @@ fields!(struct Evidence { intent, facts });
 impl State {
     /// The evidence for an intent. It has no facts if the intent does not stand.
     pub fn evidence(&self, intent: IntentId) -> Evidence {
-        let items = self.intents.get(&intent).into_iter().flat_map(|intent| &intent.items);
+        let items = self.transactions.intents.get(&intent).into_iter().flat_map(|intent| &intent.items);
         Evidence { intent, facts: items.map(|item| self.fact(item)).collect() }
     }
 
@@ -49,36 +49,29 @@ impl State {
                     None
                 };
                 let records = past.as_ref().unwrap_or(self);
-                let inode = records.inodes.keyed(item.inode);
-                let access_acl = records.acls.keyed((item.inode, AclKind::Access));
+                let inode = records.namespace.inodes().keyed(item.inode);
+                let access_acl = records.namespace.acls().keyed((item.inode, AclKind::Access));
                 let range = self.source_range_in(view, item.inode, offset, length);
                 return Fact { item, inode, access_acl, entry: None, range, weight: None };
             }
             Aspect::Range { .. } => None,
             Aspect::Name(name) => self.entry(directory, name),
             Aspect::Whole | Aspect::Contents => {
-                let first = self.entries_after(directory, 0).next();
-                first.and_then(|(cookie, _)| self.entries.keyed(EntryKey { directory, cookie }))
+                let first = self.namespace.entries_after(directory, 0).next();
+                first.and_then(|(cookie, _)| self.namespace.entries().keyed(EntryKey { directory, cookie }))
             }
         };
         let range = match item.aspect {
             Aspect::Range { offset, length, .. } => Some(self.source_range(item.inode, offset, length)),
             _ => None,
         };
-        let access_acl = self.acls.keyed((item.inode, AclKind::Access));
-        let weight = (item.aspect == Aspect::Whole).then(|| self.weight(item.inode));
-        let inode = self.inodes.keyed(item.inode);
+        let access_acl = self.namespace.acls().keyed((item.inode, AclKind::Access));
+        let weight = (item.aspect == Aspect::Whole).then(|| self.quotas.weight(&self.namespace, item.inode));
+        let inode = self.namespace.inodes().keyed(item.inode);
         Fact { inode, access_acl, entry, range, weight, item }
     }
 
     fn entry(&self, directory: InodeId, name: &Name) -> Option<Keyed<EntryRecord>> {
-        self.entries.keyed(self.find(directory, name).ok()?.0)
-    }
-
-    /// Adds the records of another group. The state must be a copy, which rules then only read.
-    pub(crate) fn assume(&mut self, fact: &Fact) {
-        fact.inode.iter().for_each(|inode| self.inodes.insert_keyed(inode));
-        fact.access_acl.iter().for_each(|acl| self.acls.insert_keyed(acl));
-        fact.entry.iter().for_each(|entry| self.entries.insert_keyed(entry));
+        self.namespace.entries().keyed(self.find(directory, name).ok()?.0)
     }
 }

@@ -52,7 +52,7 @@ impl<'a> Footprint<'a> {
                 footprint.add_source(state, source_view, source, source_offset, length, slot);
             }
             // The other operations stay within the group, so their items matter only if it has intents.
-            _ if state.intents.is_empty() => {}
+            _ if state.transactions.intents.is_empty() => {}
             Subject::NewFile => footprint.local.extend(name()),
             // A file outlives the transaction that removes it, and a directory does not.
             Subject::Grant | Subject::Unlock => footprint.local.extend(contents().filter(|item| {
@@ -92,7 +92,7 @@ impl<'a> Footprint<'a> {
 
     fn add(&mut self, state: &State, item: Item) {
         match self.facts.get(&item) {
-            _ if state.owns(item.inode) => self.local.push(item),
+            _ if state.layout.owns(item.inode) => self.local.push(item),
             Some(held) => self.held.push(*held),
             None => self.missing.push(item),
         }
@@ -107,7 +107,7 @@ impl<'a> Footprint<'a> {
         self.named = names.map(|entry| entry.and_then(|(parent, name)| self.add_entry(state, parent, name)));
         let [Some((source_parent, _)), Some((target_parent, _))] = names else { return };
         let has_directory = self.named.iter().flatten().any(|id| id.kind() == IdKind::Directory);
-        let has_both = self.named[0].is_some() && state.directory(target_parent).is_ok();
+        let has_both = self.named[0].is_some() && state.namespace.directory(target_parent).is_ok();
         if has_directory && has_both && source_parent != target_parent {
             self.add_paths(state, [source_parent, target_parent], plan);
         }
@@ -117,7 +117,7 @@ impl<'a> Footprint<'a> {
     fn add_entry(&mut self, state: &State, directory: InodeId, name: &Name) -> Option<InodeId> {
         let item = Item::name(directory, name);
         let inode = match self.facts.get(&item) {
-            Some((_, fact)) if !state.owns(directory) => {
+            Some((_, fact)) if !state.layout.owns(directory) => {
                 fact.entry.as_ref().map(|entry| entry.record.inode())
             }
             _ => state.find(directory, name).ok().map(|(_, inode)| inode),
@@ -139,7 +139,7 @@ impl<'a> Footprint<'a> {
     ) {
         let item = Item { inode: source, aspect: Aspect::Range { view, offset, length, borrower } };
         let loans = match self.facts.get(&item).and_then(|(_, fact)| fact.range.as_ref()) {
-            Some(range) if !state.owns(source) => range.loans(source, borrower),
+            Some(range) if !state.layout.owns(source) => range.loans(source, borrower),
             _ => state
                 .source_range_in(view, source, offset, length)
                 .unwrap_or_default()
@@ -155,9 +155,12 @@ impl<'a> Footprint<'a> {
         let mut paths = parents.map(|mut at| {
             let mut path = vec![at];
             while at != InodeId::ROOT && path.len() <= DEPTH_MAX {
-                let is_local = state.owns(at);
-                let parent =
-                    if is_local { state.recorded_parent(at) } else { plan.parents.get(&at).copied() };
+                let is_local = state.layout.owns(at);
+                let parent = if is_local {
+                    state.namespace.recorded_parent(at)
+                } else {
+                    plan.parents.get(&at).copied()
+                };
                 let Some(parent) = parent else {
                     unknown.extend((!is_local).then_some(at));
                     break;
@@ -177,7 +180,7 @@ impl<'a> Footprint<'a> {
             return;
         }
         for link in paths.iter().flat_map(|path| path.windows(2)) {
-            if state.owns(link[0]) || plant!("path-not-pinned", true, false) {
+            if state.layout.owns(link[0]) || plant!("path-not-pinned", true, false) {
                 self.add(state, Item { inode: link[0], aspect: Aspect::Pin(link[1]) });
             }
         }

@@ -3,7 +3,7 @@
 use crate::store::field::keyed_records;
 use mooseng_core::history::View;
 
-use crate::{SlotSet, State, fields};
+use crate::{Layout, SlotSet, State, Transactions, fields, hierarchy};
 use mooseng_core::id::{GroupId, IdKind, InodeId, SliceId, Slot};
 use mooseng_core::namespace::Name;
 use mooseng_core::time::Stamp;
@@ -133,7 +133,7 @@ impl Item {
     }
 }
 
-impl State {
+impl Transactions {
     pub fn intents(&self) -> impl Iterator<Item = (IntentId, &Intent)> {
         self.intents.iter().map(|(id, intent)| (*id, intent))
     }
@@ -141,11 +141,6 @@ impl State {
     /// The items that an intent locks; none once it is resolved.
     pub fn intent_items(&self, id: IntentId) -> &[Item] {
         self.intents.get(&id).map(|intent| intent.items.as_slice()).unwrap_or_default()
-    }
-
-    /// May a transaction change this inode or its entries? If so, the leader must not grant a lease on it.
-    pub fn is_locked(&self, inode: InodeId) -> bool {
-        self.blockers(&Item::contents(inode)).any(|(held, _)| held.may_change())
     }
 
     /// Does a transaction change this inode, or rely on it?
@@ -159,57 +154,9 @@ impl State {
         self.locked_items.first_from(&whole).is_some_and(|((item, _), ())| *item == whole.0)
     }
 
-    /// Does an intent lock an item of these slots? A move waits for that, so intents never change groups.
-    pub fn has_intents_in(&self, slots: &SlotSet) -> bool {
-        self.locked_items.iter().any(|((item, _), ())| self.relies_on(item, slots))
-    }
-
-    /// A directory that is being created also relies on the counter that its id came from.
-    pub fn relies_on(&self, item: &Item, slots: &SlotSet) -> bool {
-        slots.contains(&item.inode.slot())
-            || slots.contains(&item.inode.birth_slot()) && self.inodes.get(&item.inode).is_none()
-    }
-
     fn locks_on(&self, inode: InodeId) -> impl Iterator<Item = &(Item, IntentId)> {
         let locks = self.locked_items.iter_from(&(Item::whole(inode), IntentId::default()));
         locks.map(|(lock, ())| lock).take_while(move |(item, _)| item.inode == inode)
-    }
-
-    /// The locked items that conflict with `item`, each with its intent.
-    pub(crate) fn blockers<'a>(&'a self, item: &'a Item) -> impl Iterator<Item = &'a (Item, IntentId)> {
-        let is_name = |item: &Item| matches!(item.aspect, Aspect::Name(_));
-        // Each locked name may add or remove a subdirectory. Near the link limit, that decides other operations.
-        let names =
-            self.locks_on(item.inode).filter(|(held, _)| is_name(item) && is_name(held)).count() as u32;
-        let is_near_limit = names > 0
-            && self.inodes.get(&item.inode).is_some_and(|directory| {
-                u32::from(directory.links).saturating_add(names) >= self.config.links_max
-            });
-        self.locks_on(item.inode)
-            .filter(move |(held, _)| item.conflicts_with(held) || is_near_limit && is_name(held))
-    }
-
-    pub(crate) fn add_intent(&mut self, id: IntentId, intent: Intent) {
-        self.before_intent_change(&intent);
-        self.index_intent(id, &intent);
-        self.reserve_loans(&intent.items);
-        self.intents.insert(id, intent);
-    }
-
-    pub(crate) fn remove_intent(&mut self, id: IntentId) -> Option<Intent> {
-        let intent = self.intents.remove(&id)?;
-        self.before_intent_change(&intent);
-        self.prepared_calls.remove(&intent.call);
-        for item in &intent.items {
-            self.locked_items.remove(&(item.clone(), id));
-        }
-        Some(intent)
-    }
-
-    fn before_intent_change(&mut self, intent: &Intent) {
-        for item in intent.items.iter().filter(|item| item.aspect == Aspect::Whole) {
-            self.before_lock_change(item.inode);
-        }
     }
 
     fn index_intent(&mut self, id: IntentId, intent: &Intent) {
@@ -219,15 +166,15 @@ impl State {
         }
     }
 
-    pub(crate) fn rebuild_intent_indexes(&mut self) {
+    pub(crate) fn rebuild_indexes(&mut self) {
         self.intents.clone().iter().for_each(|(id, intent)| self.index_intent(*id, intent));
     }
 
     /// Checks that the indexes match the intents, and that the group owns what it has locked.
-    pub(crate) fn check_intents(&self) -> Result<(), String> {
+    pub(crate) fn check_intents(&self, layout: &Layout) -> Result<(), String> {
         for (id, intent) in self.intents() {
             let is_held =
-                |item: &Item| self.owns(item.inode) && self.locked_items.contains(&(item.clone(), id));
+                |item: &Item| layout.owns(item.inode) && self.locked_items.contains(&(item.clone(), id));
             if self.prepared_calls.get(&intent.call) != Some(&id) || !intent.items.iter().all(is_held) {
                 return Err(format!("{id:?} is not indexed, or locks an item of another group"));
             }
@@ -237,5 +184,62 @@ impl State {
             return Err("an item is locked without an intent".into());
         }
         Ok(())
+    }
+}
+
+impl State {
+    /// May a transaction change this inode or its entries? If so, the leader must not grant a lease on it.
+    pub fn is_locked(&self, inode: InodeId) -> bool {
+        self.blockers(&Item::contents(inode)).any(|(held, _)| held.may_change())
+    }
+
+    /// Does an intent lock an item of these slots? A move waits for that, so intents never change groups.
+    pub fn has_intents_in(&self, slots: &SlotSet) -> bool {
+        self.transactions.locked_items.iter().any(|((item, _), ())| self.relies_on(item, slots))
+    }
+
+    /// A directory that is being created also relies on the counter that its id came from.
+    pub fn relies_on(&self, item: &Item, slots: &SlotSet) -> bool {
+        slots.contains(&item.inode.slot())
+            || slots.contains(&item.inode.birth_slot()) && self.namespace.inodes().get(&item.inode).is_none()
+    }
+
+    /// The locked items that conflict with `item`, each with its intent.
+    pub(crate) fn blockers<'a>(&'a self, item: &'a Item) -> impl Iterator<Item = &'a (Item, IntentId)> {
+        let is_name = |item: &Item| matches!(item.aspect, Aspect::Name(_));
+        // Each locked name may add or remove a subdirectory. Near the link limit, that decides other operations.
+        let names =
+            self.transactions.locks_on(item.inode).filter(|(held, _)| is_name(item) && is_name(held)).count()
+                as u32;
+        let is_near_limit = names > 0
+            && self.namespace.inodes().get(&item.inode).is_some_and(|directory| {
+                u32::from(directory.links).saturating_add(names) >= self.config.links_max
+            });
+        self.transactions
+            .locks_on(item.inode)
+            .filter(move |(held, _)| item.conflicts_with(held) || is_near_limit && is_name(held))
+    }
+
+    pub(crate) fn add_intent(&mut self, id: IntentId, intent: Intent) {
+        self.before_intent_change(&intent);
+        self.transactions.index_intent(id, &intent);
+        self.data.reserve_loans(&self.backups, &intent.items);
+        self.transactions.intents.insert(id, intent);
+    }
+
+    pub(crate) fn remove_intent(&mut self, id: IntentId) -> Option<Intent> {
+        let intent = self.transactions.intents.remove(&id)?;
+        self.before_intent_change(&intent);
+        self.transactions.prepared_calls.remove(&intent.call);
+        for item in &intent.items {
+            self.transactions.locked_items.remove(&(item.clone(), id));
+        }
+        Some(intent)
+    }
+
+    fn before_intent_change(&mut self, intent: &Intent) {
+        for item in intent.items.iter().filter(|item| item.aspect == Aspect::Whole) {
+            self.quotas.before_lock_change(hierarchy!(self), item.inode);
+        }
     }
 }

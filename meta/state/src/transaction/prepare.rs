@@ -24,7 +24,7 @@ pub enum Unprepared {
 }
 
 pub(crate) fn prepare(state: &mut State, index: u64, prepare: &Prepare) -> Reply {
-    if let Some(intent) = state.prepared_calls.get(&prepare.call) {
+    if let Some(intent) = state.transactions.prepared_calls.get(&prepare.call) {
         return Reply::Prepared(state.evidence(*intent));
     }
     let items = match items_to_lock(state, prepare) {
@@ -38,10 +38,10 @@ pub(crate) fn prepare(state: &mut State, index: u64, prepare: &Prepare) -> Reply
     }
     match prepare.new_inode.filter(|id| id.volume().is_none()) {
         Some(id) if !state.may_allocate(id) => return Reply::Again,
-        Some(id) => state.reserve_id(id),
+        Some(id) => state.namespace.reserve_id(id),
         None => {}
     }
-    let id = IntentId { group: state.group(), index };
+    let id = IntentId { group: state.layout.group(), index };
     state.add_intent(id, Intent { call: prepare.call, age: prepare.age, items });
     Reply::Prepared(state.evidence(id))
 }
@@ -52,14 +52,14 @@ pub fn items_wanted(state: &State, prepare: &Prepare) -> BTreeSet<Item> {
     for item in &prepare.items {
         if let Aspect::Name(name) = &item.aspect
             && let Ok((_, inode)) = state.find(item.inode, name)
-            && state.owns(inode)
+            && state.layout.owns(inode)
         {
             items.insert(Item::whole(inode));
         }
         if let Aspect::Range { view, offset, length, borrower } = item.aspect {
             let range = state.source_range_in(view, item.inode, offset, length).unwrap_or_default();
             let loans = range.loans(item.inode, borrower);
-            items.extend(loans.into_iter().filter(|loans| state.owns(loans.inode)));
+            items.extend(loans.into_iter().filter(|loans| state.layout.owns(loans.inode)));
         }
         items.insert(item.clone());
     }
@@ -73,12 +73,16 @@ pub fn items_to_lock(state: &State, prepare: &Prepare) -> Result<Vec<Item>, Unpr
     if prepare.items.len() > ITEMS_MAX || names.count() > NAMES_MAX {
         return Err(Unprepared::Refused(Refusal::Invalid));
     }
-    if let Some(item) = prepare.items.iter().find(|item| !state.owns(item.inode)) {
+    if let Some(item) = prepare.items.iter().find(|item| !state.layout.owns(item.inode)) {
         return Err(Unprepared::WrongGroup(item.inode.slot()));
     }
     let items = items_wanted(state, prepare);
     let is_other = |id: &IntentId| {
-        state.intents.get(id).is_some_and(|intent| intent.call.transaction != prepare.call.transaction)
+        state
+            .transactions
+            .intents
+            .get(id)
+            .is_some_and(|intent| intent.call.transaction != prepare.call.transaction)
     };
     let blockers = items.iter().flat_map(|item| state.blockers(item)).map(|(_, intent)| *intent);
     let blockers: BTreeSet<IntentId> = blockers.filter(is_other).collect();
@@ -86,13 +90,13 @@ pub fn items_to_lock(state: &State, prepare: &Prepare) -> Result<Vec<Item>, Unpr
         return Err(Unprepared::Blocked(blockers));
     }
     let is_outdated = |item: &Item| match item.aspect {
-        Aspect::Pin(parent) => state.recorded_parent(item.inode) != Some(parent),
-        _ => item.loans().any(|(slice, _)| !state.may_borrow(slice)),
+        Aspect::Pin(parent) => state.namespace.recorded_parent(item.inode) != Some(parent),
+        _ => item.loans().any(|(slice, _)| !state.data.may_borrow(slice)),
     };
     if items.iter().any(is_outdated) {
         return Err(Unprepared::Refused(Refusal::Conflict));
     }
-    if state.intents.len() >= INTENTS_MAX {
+    if state.transactions.intents.len() >= INTENTS_MAX {
         return Err(Unprepared::Refused(Refusal::TooManyLocks));
     }
     Ok(Vec::from_iter(items))
@@ -101,5 +105,5 @@ pub fn items_to_lock(state: &State, prepare: &Prepare) -> Result<Vec<Item>, Unpr
 /// The intent that a resolution ends, if it still stands.
 pub fn intent_of(state: &State, resolution: &Resolution) -> Option<IntentId> {
     let is_meant = |intent: &Intent| intent.call.transaction == resolution.transaction;
-    state.intents.get(&resolution.intent).is_some_and(is_meant).then_some(resolution.intent)
+    state.transactions.intents.get(&resolution.intent).is_some_and(is_meant).then_some(resolution.intent)
 }

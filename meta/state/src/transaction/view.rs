@@ -23,19 +23,22 @@ pub(crate) fn execute(
         return outcome.inspect(|_| state.report_op(ctx, op));
     }
     let mut view = state.clone();
-    footprint.held.iter().for_each(|(_, fact)| view.assume(fact));
+    footprint.held.iter().for_each(|(_, fact)| view.namespace.assume(fact));
     let (mut answer, change) = plan(&view, ctx, op)?;
-    assert!(change.created.iter().all(|new| !view.inodes.contains(&new.id)), "a new id must be unused");
+    assert!(
+        change.created.iter().all(|new| !view.namespace.inodes().contains(&new.id)),
+        "a new id must be unused"
+    );
     // The reply must show the time that the participant will keep.
     if let Answer::Attr(attr) = &mut answer
-        && let Some(old) = view.inodes.get(&attr.inode).filter(|_| !state.owns(attr.inode))
+        && let Some(old) = view.namespace.inodes().get(&attr.inode).filter(|_| !state.layout.owns(attr.inode))
     {
         attr.ctime = attr.ctime.max(old.ctime);
     }
     // The copy shares the state's nodes, which every edit would have to copy.
     drop(view);
     for (intent, edits) in state.commit(change, &footprint.held, ctx)? {
-        state.commit_records.insert(intent, CommitRecord { transaction, time: ctx.time, edits });
+        state.transactions.commit_records.insert(intent, CommitRecord { transaction, time: ctx.time, edits });
     }
     Ok(answer)
 }

@@ -27,13 +27,36 @@ pub(crate) use records::TrashedInode;
 pub(crate) use removal::RemovedEntry;
 
 use crate::apply::{ApplyContext, update};
+use crate::store::by_slot::SlotSums;
+use crate::store::subject::subject;
 use crate::store::summary::Summary;
-use crate::{Inode, State};
+use crate::store::tree::Tree;
+use crate::{BySlot, Inode, Namespace, State, StateTable};
 use mooseng_core::history::Retention;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Attr, Op, Outcome, Refusal, Shape, Subject};
 use mooseng_core::time::WallTime;
 use std::cell::LazyCell;
+
+subject! {
+    /// The removed names and files that can still be restored.
+    pub struct Trash {
+        slot_tables {
+            removed_names: BySlot<StateTable<RemovedName>>,
+            trashed_inodes: BySlot<StateTable<TrashedInode>>,
+        }
+        slot_indexes {
+            /// The trash by owner and expiry, and the first expiry of each queue.
+            252 => trash_queues: BySlot<Tree<(TrashQueue, TrashItem), ()>>,
+            253 => trash_heads: BySlot<Tree<(WallTime, TrashQueue), ()>>,
+            /// The trash of each owner, and of all.
+            254 => trash_totals: SlotSums<Option<u32>, TrashTotal>,
+        }
+        tables {
+            early_purge: StateTable<EarlyPurge>,
+        }
+    }
+}
 
 /// Max removals of one file that one request compares with it.
 const COMPARED_MAX: usize = 256;
@@ -45,7 +68,7 @@ pub(crate) fn set_retention(
     directory: InodeId,
     retention: Retention,
 ) -> Outcome {
-    state.directory(directory)?;
+    state.namespace.directory(directory)?;
     if !ctx.caller.is_root() {
         return Err(Refusal::NotPermitted);
     }
@@ -59,38 +82,7 @@ pub(crate) fn refuse_hidden(state: &State, op: &Op) -> Result<(), Refusal> {
     if is_refused { Err(Refusal::Stale) } else { Ok(()) }
 }
 
-impl State {
-    pub fn retention(&self, directory: InodeId) -> Option<Retention> {
-        self.directory(directory).ok().map(|record| record.retention())
-    }
-
-    /// Would this file be gone without the trash?
-    pub fn is_hidden(&self, inode: InodeId) -> bool {
-        inode.kind() == IdKind::File
-            && !(self.trashed_inodes.is_empty() && self.orphans.is_empty())
-            && self.inodes.get(&inode).is_some_and(Inode::is_hidden)
-    }
-
-    /// The next inode in the trash, and whether only the trash needs its extents.
-    pub fn trashed_after(&self, last: InodeId) -> Option<(InodeId, bool)> {
-        let mut inodes =
-            self.trashed_inodes.iter_from(&(last, InodeId::default())).map(|((inode, _), _)| *inode);
-        let inode = inodes.find(|inode| *inode != last)?;
-        // A cut can show one extent as two.
-        let is_whole = self.cuts_in(inode, 0, u64::MAX).next().is_none();
-        Some((inode, self.is_hidden(inode) && !self.has_past(inode) && is_whole))
-    }
-
-    /// Like [`Self::attr`], without hidden files.
-    pub fn live_attr(&self, inode: InodeId) -> Option<Attr> {
-        self.attr(inode).filter(|attr| attr.links > 0 || !self.is_hidden(inode))
-    }
-
-    /// False for a directory of another group.
-    pub fn has_empty_trash(&self, directory: InodeId) -> bool {
-        self.owns(directory) && self.removed_in(directory, 0..=u64::MAX).next().is_none()
-    }
-
+impl Trash {
     /// When the inode last entered this directory's trash, if it is there.
     pub fn removal_time(&self, inode: InodeId, directory: InodeId) -> Option<WallTime> {
         self.trashed_inodes.get(&(inode, directory)).map(|trashed| trashed.removed)
@@ -104,29 +96,6 @@ impl State {
     /// One of the directories in whose trash the inode is.
     pub fn removed_from(&self, inode: InodeId) -> Option<InodeId> {
         self.first_trashed(inode).map(|(directory, _)| directory)
-    }
-
-    /// May the file have changed after any of its removals? It says yes rather than visit many records.
-    pub fn is_changed_since_any_removal(&self, file: InodeId) -> bool {
-        let records = self.trashed_inodes.iter_from(&(file, InodeId::default()));
-        let mut records = records.map_while(|((inode, _), trashed)| (*inode == file).then_some(trashed));
-        self.is_changed_since(file, records.by_ref().take(COMPARED_MAX)) || records.next().is_some()
-    }
-
-    /// Have its data or extended attributes changed through another name, after its last removal from this directory?
-    pub fn is_changed_since_removal(&self, file: InodeId, directory: InodeId) -> bool {
-        self.is_changed_since(file, self.trashed_inodes.get(&(file, directory)).into_iter())
-    }
-
-    fn is_changed_since<'a>(&self, file: InodeId, removals: impl Iterator<Item = &'a TrashedInode>) -> bool {
-        let Some(record) = self.inodes.get(&file) else { return false };
-        let hash = LazyCell::new(|| self.xattrs_hash(file));
-        let mut linked = removals.filter(|trashed| trashed.version != 0);
-        linked.any(|trashed| !record.has_contents_of(trashed.version) || trashed.xattrs_hash != *hash)
-    }
-
-    fn xattrs_hash(&self, file: InodeId) -> u32 {
-        self.xattrs_of(file).map(|(key, xattr)| Summary::of(key, xattr)).sum::<Summary>().hash as u32
     }
 
     /// Each removed name with its directory.
@@ -143,5 +112,61 @@ impl State {
         let partition = self.trashed_inodes.partition(inode.slot())?;
         let ((found, directory), trashed) = partition.first_from(&(inode, InodeId::default()))?;
         (*found == inode).then_some((*directory, trashed))
+    }
+
+    pub(crate) fn is_purged(&self, namespace: &Namespace, directory: InodeId) -> bool {
+        !namespace.inodes().contains(&directory) && !self.is_trashed(directory)
+    }
+}
+
+impl State {
+    pub fn retention(&self, directory: InodeId) -> Option<Retention> {
+        self.namespace.directory(directory).ok().map(|record| record.retention())
+    }
+
+    /// Would this file be gone without the trash?
+    pub fn is_hidden(&self, inode: InodeId) -> bool {
+        inode.kind() == IdKind::File
+            && !(self.trash.trashed_inodes.is_empty() && self.namespace.orphans().is_empty())
+            && self.namespace.inodes().get(&inode).is_some_and(Inode::is_hidden)
+    }
+
+    /// The next inode in the trash, and whether only the trash needs its extents.
+    pub fn trashed_after(&self, last: InodeId) -> Option<(InodeId, bool)> {
+        let mut inodes =
+            self.trash.trashed_inodes.iter_from(&(last, InodeId::default())).map(|((inode, _), _)| *inode);
+        let inode = inodes.find(|inode| *inode != last)?;
+        // A cut can show one extent as two.
+        let is_whole = self.data.cuts_in(inode, 0, u64::MAX).next().is_none();
+        Some((inode, self.is_hidden(inode) && !self.undo.has_past(inode) && is_whole))
+    }
+
+    /// Like [`Self::attr`], without hidden files.
+    pub fn live_attr(&self, inode: InodeId) -> Option<Attr> {
+        self.attr(inode).filter(|attr| attr.links > 0 || !self.is_hidden(inode))
+    }
+
+    /// False for a directory of another group.
+    pub fn has_empty_trash(&self, directory: InodeId) -> bool {
+        self.layout.owns(directory) && self.trash.removed_in(directory, 0..=u64::MAX).next().is_none()
+    }
+
+    /// May the file have changed after any of its removals? It says yes rather than visit many records.
+    pub fn is_changed_since_any_removal(&self, file: InodeId) -> bool {
+        let records = self.trash.trashed_inodes.iter_from(&(file, InodeId::default()));
+        let mut records = records.map_while(|((inode, _), trashed)| (*inode == file).then_some(trashed));
+        self.is_changed_since(file, records.by_ref().take(COMPARED_MAX)) || records.next().is_some()
+    }
+
+    /// Have its data or extended attributes changed through another name, after its last removal from this directory?
+    pub fn is_changed_since_removal(&self, file: InodeId, directory: InodeId) -> bool {
+        self.is_changed_since(file, self.trash.trashed_inodes.get(&(file, directory)).into_iter())
+    }
+
+    fn is_changed_since<'a>(&self, file: InodeId, removals: impl Iterator<Item = &'a TrashedInode>) -> bool {
+        let Some(record) = self.namespace.inodes().get(&file) else { return false };
+        let hash = LazyCell::new(|| self.namespace.xattrs_hash(file));
+        let mut linked = removals.filter(|trashed| trashed.version != 0);
+        linked.any(|trashed| !record.has_contents_of(trashed.version) || trashed.xattrs_hash != *hash)
     }
 }

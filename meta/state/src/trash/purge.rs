@@ -6,7 +6,7 @@ use crate::apply::ApplyContext;
 use crate::command::Reply;
 use crate::namespace::unlink;
 use crate::store::field::keyed_records;
-use crate::{EntryKey, Orphan, State, fields};
+use crate::{EntryKey, Orphan, State, Trash, fields};
 use mooseng_core::id::{InodeId, Slot};
 use mooseng_core::namespace::{Answer, Outcome, Refusal};
 use mooseng_core::plant;
@@ -41,10 +41,10 @@ fields!(struct EarlyPurge { time, reason });
 keyed_records! { 215 => EarlyPurge: (), }
 
 pub(crate) fn purge(state: &mut State, time: WallTime, items: &[TrashItem], reason: PurgeReason) -> Reply {
-    let before = state.trash_total();
+    let before = state.trash.total();
     let orphans = Vec::from_iter(items.iter().filter_map(|item| state.purge_item(*item)));
-    if reason != PurgeReason::Expiry && state.trash_total() != before {
-        state.early_purge.insert((), EarlyPurge { time, reason });
+    if reason != PurgeReason::Expiry && state.trash.total() != before {
+        state.trash.early_purge.insert((), EarlyPurge { time, reason });
     }
     unlink::collect(state, &orphans)
 }
@@ -62,7 +62,11 @@ pub(crate) fn purge_in(
         return Err(Refusal::NotPermitted);
     }
     if directory == InodeId::unused_in(directory.slot()) {
-        let queues = state.trash_queues.partitions().filter(|(slot, _)| !state.is_frozen(*slot));
+        let queues = state
+            .trash
+            .trash_queues
+            .partitions()
+            .filter(|(slot, _)| !state.moves.is_frozen(&state.layout, *slot));
         let items = queues.flat_map(|(_, queues)| queues.iter()).map(|((_, item), ())| *item);
         let items = Vec::from_iter(items.take(PURGE_ITEMS_MAX));
         purge(state, ctx.time, &items, PurgeReason::Expiry);
@@ -73,23 +77,25 @@ pub(crate) fn purge_in(
     if inodes.len() > PURGE_ITEMS_MAX || !inodes.first().is_none_or(is_in_one_slot) {
         return Err(Refusal::Invalid);
     }
-    let names = state.removed_in(directory, cookies.start.saturating_add(1)..=cookies.end);
+    let names = state.trash.removed_in(directory, cookies.start.saturating_add(1)..=cookies.end);
     for cookie in Vec::from_iter(names.take(PAGE_RECORDS_MAX).map(|(cookie, _)| cookie)) {
-        state.take_removed_name(EntryKey { directory, cookie });
+        state.trash.take_removed_name(EntryKey { directory, cookie });
     }
     let orphans = Vec::from_iter(inodes.iter().filter_map(|inode| state.purge_inode(*inode, directory)));
     unlink::collect(state, &orphans);
     Ok(Answer::Done)
 }
 
-impl State {
+impl Trash {
     pub fn early_purge(&self) -> Option<EarlyPurge> {
         self.early_purge.get(&()).copied()
     }
+}
 
+impl State {
     /// Purges any one record of a slot. Returns false if it has none.
     pub(crate) fn purge_one_in(&mut self, slot: Slot) -> bool {
-        let first = self.trash_queues.partition(slot).and_then(|queues| queues.first());
+        let first = self.trash.trash_queues.partition(slot).and_then(|queues| queues.first());
         let Some((&(_, item), ())) = first else { return false };
         self.purge_item(item);
         true
@@ -100,27 +106,27 @@ impl State {
         match item.record {
             TrashKey::Name { directory, cookie } => {
                 let key = EntryKey { directory, cookie };
-                if self.removed_names.get(&key)?.expiry == item.expiry {
-                    self.take_removed_name(key);
+                if self.trash.removed_names.get(&key)?.expiry == item.expiry {
+                    self.trash.take_removed_name(key);
                 }
                 None
             }
             TrashKey::Inode { inode, directory } => {
-                let is_meant = self.trashed_inodes.get(&(inode, directory))?.expiry == item.expiry;
+                let is_meant = self.trash.trashed_inodes.get(&(inode, directory))?.expiry == item.expiry;
                 if is_meant { self.purge_inode(inode, directory) } else { None }
             }
         }
     }
 
     fn purge_inode(&mut self, inode: InodeId, directory: InodeId) -> Option<InodeId> {
-        let trashed = self.take_trashed(inode, directory)?;
-        self.forget_move(inode);
+        let trashed = self.trash.take_trashed(inode, directory)?;
+        self.last_moves.forget(&self.trash, &self.namespace, inode);
         let bytes = trashed.bytes?;
-        if self.is_trashed(inode) || plant!("purged-file-stays", false, true) {
-            self.count_hidden(inode, Some(bytes));
+        if self.trash.is_trashed(inode) || plant!("purged-file-stays", false, true) {
+            self.trash.count_hidden(&self.data, &self.namespace, inode, Some(bytes));
             return None;
         }
-        self.orphans.insert(inode, Orphan);
+        self.namespace.add_orphan(inode);
         Some(inode)
     }
 }

@@ -3,7 +3,7 @@
 use super::RemovedName;
 use super::records::bucket;
 use crate::query::{ENTRIES_MAX, query_tables};
-use crate::{EntryKey, Field, State};
+use crate::{EntryKey, Field, State, Trash};
 use mooseng_core::history::{
     REMOVED_XATTR_PREFIX, TRASH_GAPS_XATTR, TrashGaps, name_at, name_stem, older_name,
 };
@@ -34,7 +34,7 @@ pub fn query_since(state: &State, caller: &Caller, query: &Query, since: WallTim
             listing.require(Access::EXECUTE)?;
             let entry = &listing.find(name.as_bytes()).ok_or(Refusal::NotFound)?.entry;
             let inode = entry.inode();
-            if !state.owns(inode) {
+            if !state.layout.owns(inode) {
                 return Ok(Answer::Elsewhere { inode, kind: entry.kind() });
             }
             query_inode(state, caller, &Query::GetAttr { inode })
@@ -63,8 +63,8 @@ pub fn query_since(state: &State, caller: &Caller, query: &Query, since: WallTim
 
 /// See [`TrashGaps::purge_times`]. `None` if the directory has never had trash.
 fn purge_times(state: &State, directory: InodeId) -> Option<Range<WallTime>> {
-    let removed = state.first_trashed(directory).and_then(|(_, trashed)| trashed.directory.as_ref());
-    let record = removed.map(|removed| &removed.inode.record).or(state.inodes.get(&directory))?;
+    let removed = state.trash.first_trashed(directory).and_then(|(_, trashed)| trashed.directory.as_ref());
+    let record = removed.map(|removed| &removed.inode.record).or(state.namespace.inodes().get(&directory))?;
     let expiry = Some(record.trash_expiry()).filter(|expiry| expiry.0 > 0)?;
     // The retention may have been longer at the last removal.
     let retention =
@@ -73,7 +73,7 @@ fn purge_times(state: &State, directory: InodeId) -> Option<Range<WallTime>> {
 }
 
 fn query_inode(state: &State, caller: &Caller, query: &Query) -> Outcome {
-    let trashed = state.first_trashed(query.inode());
+    let trashed = state.trash.first_trashed(query.inode());
     if trashed.is_none() && query.inode().kind() == IdKind::File {
         return Err(Refusal::Stale);
     }
@@ -81,9 +81,7 @@ fn query_inode(state: &State, caller: &Caller, query: &Query) -> Outcome {
         return query_tables(state, caller, query);
     };
     let mut tables = State::empty(state.config, state.scalars.clone());
-    tables.inodes.insert_keyed(&removed.inode);
-    removed.acls.iter().for_each(|acl| tables.acls.insert_keyed(acl));
-    removed.xattrs.iter().for_each(|xattr| tables.xattrs.insert_keyed(xattr));
+    tables.namespace.adopt(&removed.inode, &removed.acls, &removed.xattrs);
     query_tables(&tables, caller, query)
 }
 
@@ -109,7 +107,8 @@ impl Listing<'_> {
         let is_own = self.caller.is_root() || [name.owner, name.user].contains(&self.caller.uid);
         plant!("trash-shows-other-users", is_own, true)
             && name.time > self.since
-            && (!self.state.owns(inode) || self.state.trashed_inodes.contains(&(inode, self.directory)))
+            && (!self.state.layout.owns(inode)
+                || self.state.trash.trashed_inodes.contains(&(inode, self.directory)))
     }
 
     fn hidden_at(&self) -> Option<WallTime> {
@@ -117,7 +116,7 @@ impl Listing<'_> {
             return None;
         }
         let of_root = Listing { caller: &Caller::ROOT, ..*self };
-        let mut names = self.state.removed_in(self.directory, 0..=u64::MAX).map(|(_, name)| name);
+        let mut names = self.state.trash.removed_in(self.directory, 0..=u64::MAX).map(|(_, name)| name);
         let hidden =
             names.by_ref().take(EXAMINED_MAX).filter(|name| !self.shows(name) && of_root.shows(name));
         hidden.map(|name| name.time).max().max(names.next().map(|_| WallTime(i64::MAX)))
@@ -128,7 +127,7 @@ impl Listing<'_> {
     }
 
     fn newest_of(&self, name: &[u8], is_meant: impl Fn(&[u8]) -> bool) -> Option<&RemovedName> {
-        let records = self.state.removed_in(self.directory, bucket(name)).take(NEWER_MAX);
+        let records = self.state.trash.removed_in(self.directory, bucket(name)).take(NEWER_MAX);
         records
             .map(|(_, removed)| removed)
             .find(|removed| is_meant(removed.entry.name()) && self.shows(removed))
@@ -147,7 +146,7 @@ impl Listing<'_> {
         let (mut low, mut high) = bucket(stem).into_inner();
         while low <= high {
             let middle = low.midpoint(high);
-            let found = self.state.removed_in(self.directory, middle..=high).next();
+            let found = self.state.trash.removed_in(self.directory, middle..=high).next();
             match found.map(|(cookie, name)| (name.time.cmp(&time), cookie, name)) {
                 Some((Ordering::Equal, _, name)) => return Some(name),
                 Some((Ordering::Greater, cookie, _)) => low = cookie + 1,
@@ -159,7 +158,7 @@ impl Listing<'_> {
 
     /// If it finds nothing to show before the end, its only entry has [`InodeId::UNUSED`], and says where to go on.
     fn page(&self, after: u64, limit: u32) -> Outcome {
-        let mut records = self.state.removed_in(self.directory, after.saturating_add(1)..=u64::MAX);
+        let mut records = self.state.trash.removed_in(self.directory, after.saturating_add(1)..=u64::MAX);
         let mut entries = Vec::new();
         let mut last = after;
         for (cookie, removed) in records.by_ref().take(limit!(PAGE_RECORDS_MAX, 3)) {
@@ -189,7 +188,7 @@ impl Listing<'_> {
     }
 }
 
-impl State {
+impl Trash {
     pub(super) fn removed_in(
         &self,
         directory: InodeId,

@@ -5,7 +5,7 @@
 use super::{RemovedName, TrashedInode};
 use crate::store::by_slot::Summand;
 use crate::store::tree::Tree;
-use crate::{EntryKey, State, fields};
+use crate::{Data, EntryKey, Namespace, State, Trash, fields};
 use mooseng_core::age::ClockHistory;
 use mooseng_core::id::{IdKind, InodeId, Slot};
 use mooseng_core::time::WallTime;
@@ -147,44 +147,35 @@ fn head_of(queues: &Queues, queue: TrashQueue) -> Option<(WallTime, TrashQueue)>
     (*found == queue).then_some((item.expiry, queue))
 }
 
-impl State {
-    pub fn trash_total(&self) -> TrashTotal {
+/// All replicas get the same result, unlike from a summary.
+pub(super) fn extra_memory(data: &Data, namespace: &Namespace, inode: InodeId) -> u32 {
+    let Some(record) = namespace.inodes().get(&inode) else { return 0 };
+    let xattrs =
+        namespace.xattrs_of(inode).map(|(key, xattr)| key.name().len() + xattr.0.len() + XATTR_MEMORY);
+    let attributes = xattrs.sum::<usize>() + record.acls.kinds().count() * ACL_MEMORY;
+    let target = namespace.targets().get(&inode).map_or(0, |target| target.len());
+    // The bytes stand for one extent in each slice.
+    let fragments = match record.covered() {
+        0 => 0,
+        covered => data.extents_count_of(inode).saturating_sub(1 + covered / SLICE_BYTES),
+    };
+    let bytes = attributes as u64
+        + fragments * EXTENT_MEMORY
+        + if record.is_directory() { INODE_MEMORY } else { target };
+    u32::try_from(bytes + bytes / 4).unwrap_or(u32::MAX)
+}
+
+impl Trash {
+    pub fn total(&self) -> TrashTotal {
         self.trash_totals.total(&None)
     }
 
-    pub fn trash_by_owner(&self) -> impl Iterator<Item = (u32, TrashTotal)> {
+    pub fn by_owner(&self) -> impl Iterator<Item = (u32, TrashTotal)> {
         self.trash_totals.totals().filter_map(|(owner, total)| Some(((*owner)?, *total)))
     }
 
-    /// Estimates the part of [`Self::memory`] that a purge of everything would free.
-    pub fn trash_memory(&self) -> u64 {
-        let TrashTotal { files, bytes, extra_memory, .. } = self.trash_total();
-        let tables = self.removed_names.summary() + self.trash_queues.summary();
-        let inodes = self.trashed_inodes.len() as u64 * TRASHED_MEMORY + files * INODE_MEMORY;
-        let slices = (files + bytes / SLICE_BYTES).min(self.live.len() as u64);
-        tables.bytes as u64 + inodes + slices * SLICE_MEMORY + extra_memory
-    }
-
-    /// All replicas get the same result, unlike from a summary.
-    pub(super) fn extra_memory(&self, inode: InodeId) -> u32 {
-        let Some(record) = self.inodes.get(&inode) else { return 0 };
-        let xattrs =
-            self.xattrs_of(inode).map(|(key, xattr)| key.name().len() + xattr.0.len() + XATTR_MEMORY);
-        let attributes = xattrs.sum::<usize>() + record.acls.kinds().count() * ACL_MEMORY;
-        let target = self.targets.get(&inode).map_or(0, |target| target.len());
-        // The bytes stand for one extent in each slice.
-        let fragments = match record.covered() {
-            0 => 0,
-            covered => self.extents.count_of(inode).saturating_sub(1 + covered / SLICE_BYTES),
-        };
-        let bytes = attributes as u64
-            + fragments * EXTENT_MEMORY
-            + if record.is_directory() { INODE_MEMORY } else { target };
-        u32::try_from(bytes + bytes / 4).unwrap_or(u32::MAX)
-    }
-
     /// The items whose retention has provably ended.
-    pub fn expired_trash(&self, clock: &ClockHistory) -> impl Iterator<Item = TrashItem> {
+    pub fn expired(&self, clock: &ClockHistory) -> impl Iterator<Item = TrashItem> {
         self.trash_until(clock.time(), |item| {
             self.removed_at(*item).is_some_and(|time| clock.has_reached(time, item.expiry))
         })
@@ -214,7 +205,7 @@ impl State {
     }
 
     /// The items of these queues in all slots, by their expiry.
-    pub fn oldest_trash<'a>(&'a self, queues: &[TrashQueue]) -> impl Iterator<Item = TrashItem> + use<'a> {
+    pub fn oldest<'a>(&'a self, queues: &[TrashQueue]) -> impl Iterator<Item = TrashItem> + use<'a> {
         let mut walks = Vec::new();
         let mut heads = BinaryHeap::new();
         for (_, partition) in self.trash_queues.partitions() {
@@ -244,7 +235,7 @@ impl State {
     }
 
     /// What the item adds to [`TrashTotal::bytes`].
-    pub fn trash_bytes_of(&self, item: TrashItem) -> u64 {
+    pub fn bytes_of(&self, item: TrashItem) -> u64 {
         let TrashKey::Inode { inode, directory } = item.record else { return 0 };
         self.trashed_inodes.get(&(inode, directory)).and_then(|trashed| trashed.bytes).unwrap_or(0)
     }
@@ -301,7 +292,7 @@ impl State {
         }
     }
 
-    pub(crate) fn rebuild_trash_indexes(&mut self) {
+    pub(crate) fn rebuild_indexes(&mut self) {
         self.trash_queues = Default::default();
         self.trash_heads = Default::default();
         self.trash_totals = Default::default();
@@ -311,5 +302,16 @@ impl State {
         for ((inode, directory), trashed) in self.trashed_inodes.clone().iter() {
             self.enqueue(Queued::inode(*inode, *directory, trashed));
         }
+    }
+}
+
+impl State {
+    /// Estimates the part of [`Self::memory`] that a purge of everything would free.
+    pub fn trash_memory(&self) -> u64 {
+        let TrashTotal { files, bytes, extra_memory, .. } = self.trash.total();
+        let tables = self.trash.removed_names.summary() + self.trash.trash_queues.summary();
+        let inodes = self.trash.trashed_inodes.len() as u64 * TRASHED_MEMORY + files * INODE_MEMORY;
+        let slices = (files + bytes / SLICE_BYTES).min(self.data.live().len() as u64);
+        tables.bytes as u64 + inodes + slices * SLICE_MEMORY + extra_memory
     }
 }

@@ -1,8 +1,9 @@
 //! Decides what enters the trash, and writes its records.
 
+use super::queues::extra_memory;
 use super::records::{RemovedDirectory, bucket};
 use super::{RemovedName, TrashedInode};
-use crate::{EntryKey, EntryRecord, Inode, Keyed, State, volumes};
+use crate::{Data, EntryKey, EntryRecord, Inode, Keyed, Namespace, State, Trash, volumes};
 use mooseng_core::history::Retention;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{FileKind, Name};
@@ -23,6 +24,77 @@ pub(crate) struct RemovedEntry<'a> {
     pub(crate) is_replaced: bool,
 }
 
+fn removed_directory(
+    namespace: &Namespace,
+    id: InodeId,
+    mut record: Inode,
+    parent: InodeId,
+    time: WallTime,
+) -> Box<RemovedDirectory> {
+    probe!("a directory enters the trash");
+    record.set_parent(parent);
+    record.changed(time);
+    let xattrs =
+        namespace.xattrs_of(id).map(|(key, xattr)| Keyed { key: key.clone(), record: xattr.clone() });
+    Box::new(RemovedDirectory {
+        acls: record.acls.kinds().filter_map(|kind| namespace.acls().keyed((id, kind))).collect(),
+        xattrs: xattrs.collect(),
+        inode: Keyed { key: id, record },
+    })
+}
+
+impl Trash {
+    /// Would a restore bring back a file that this one has replaced? That keeps at most one young file for each old one.
+    fn is_last_save(&self, removed: &RemovedEntry<'_>) -> bool {
+        let name = removed.name.as_bytes();
+        let newest = || self.removed_in(removed.directory, bucket(name)).next();
+        !removed.is_replaced
+            && !self.removed_names.is_empty()
+            && newest().is_some_and(|(_, newest)| newest.is_replaced && newest.entry.name() == name)
+    }
+
+    /// Keeps an inode until `expiry`. A file must still count the name, and a directory must still exist.
+    pub(crate) fn trash_inode(
+        &mut self,
+        data: &Data,
+        namespace: &Namespace,
+        inode: InodeId,
+        directory: InodeId,
+        expiry: WallTime,
+        time: WallTime,
+    ) {
+        let Some(record) = namespace.inodes().get(&inode) else { return };
+        let version = if record.kind == FileKind::Regular && record.links > 1 { record.version() } else { 0 };
+        let earlier = self.trashed_inodes.get(&(inode, directory));
+        let trashed = TrashedInode {
+            removed: time,
+            expiry: earlier.map_or(expiry, |earlier| earlier.expiry.max(expiry)),
+            owner: record.uid,
+            version,
+            xattrs_hash: if version == 0 { 0 } else { namespace.xattrs_hash(inode) },
+            bytes: None,
+            extra_memory: if record.is_directory() { extra_memory(data, namespace, inode) } else { 0 },
+            directory: record
+                .is_directory()
+                .then(|| removed_directory(namespace, inode, record.clone(), directory, time)),
+        };
+        self.put_trashed(inode, directory, trashed);
+    }
+
+    pub(super) fn count_hidden(
+        &mut self,
+        data: &Data,
+        namespace: &Namespace,
+        file: InodeId,
+        bytes: Option<u64>,
+    ) {
+        if let Some((directory, trashed)) = self.first_trashed(file) {
+            let extra_memory = if bytes.is_some() { extra_memory(data, namespace, file) } else { 0 };
+            self.put_trashed(file, directory, TrashedInode { bytes, extra_memory, ..trashed.clone() });
+        }
+    }
+}
+
 impl State {
     /// The record for [`Self::trash_name`], unless the name skips the trash.
     pub(crate) fn removed_name(&self, removed: &RemovedEntry<'_>) -> Option<RemovedName> {
@@ -38,20 +110,20 @@ impl State {
         let expiry = name.expiry;
         let cookies = bucket(name.entry.name());
         let mut cookie = *cookies.end();
-        if let Some((newest_cookie, newest)) = self.removed_in(directory, cookies.clone()).next() {
+        if let Some((newest_cookie, newest)) = self.trash.removed_in(directory, cookies.clone()).next() {
             probe!("the trash has several files of one name");
             cookie = Some(newest_cookie - 1).filter(|cookie| cookies.contains(cookie))?;
             name.time = name.time.max(WallTime(newest.time.0.saturating_add(MILLISECOND)));
         }
-        self.put_removed_name(EntryKey { directory, cookie }, name);
+        self.trash.put_removed_name(EntryKey { directory, cookie }, name);
         self.keep_for_trash(directory, expiry);
         Some(expiry)
     }
 
     /// If the directory is removed, it stays in the trash at least until `expiry`.
     pub(crate) fn keep_for_trash(&mut self, directory: InodeId, expiry: WallTime) {
-        if self.directory(directory).is_ok_and(|record| record.trash_expiry() < expiry) {
-            self.inodes.change(&directory, |record| record.set_trash_expiry(expiry));
+        if self.namespace.directory(directory).is_ok_and(|record| record.trash_expiry() < expiry) {
+            self.namespace.change_inode(&directory, |record| record.set_trash_expiry(expiry));
         }
     }
 
@@ -64,7 +136,7 @@ impl State {
             // `time` is that of one clock. Only a purge may decide that the trash in it has expired.
             may_have_trash = record.trash_expiry().0 > 0 && !self.has_empty_trash(inode);
         }
-        if record.age_seconds(time) >= self.config.trash_age_min || self.is_last_save(removed) {
+        if record.age_seconds(time) >= self.config.trash_age_min || self.trash.is_last_save(removed) {
             let Retention(seconds) = self.retention(directory)?;
             // A queued change has the time of its mount, whose clock may be behind.
             let start = if seconds > 0 { time.max(self.clock().time()) } else { time };
@@ -74,89 +146,29 @@ impl State {
         (is_needed && !volumes::is_root(inode) && !self.is_in_cache(inode)).then_some(expiry)
     }
 
-    /// Would a restore bring back a file that this one has replaced? That keeps at most one young file for each old one.
-    fn is_last_save(&self, removed: &RemovedEntry<'_>) -> bool {
-        let name = removed.name.as_bytes();
-        let newest = || self.removed_in(removed.directory, bucket(name)).next();
-        !removed.is_replaced
-            && !self.removed_names.is_empty()
-            && newest().is_some_and(|(_, newest)| newest.is_replaced && newest.entry.name() == name)
-    }
-
     fn is_in_cache(&self, inode: InodeId) -> bool {
         let member = inode.volume().and_then(|volume| self.volume_member(volume));
         member.is_some_and(|member| member.limits.cache_bytes_max.is_some())
     }
 
-    /// Keeps an inode until `expiry`. A file must still count the name, and a directory must still exist.
-    pub(crate) fn trash_inode(
-        &mut self,
-        inode: InodeId,
-        directory: InodeId,
-        expiry: WallTime,
-        time: WallTime,
-    ) {
-        let Some(record) = self.inodes.get(&inode) else { return };
-        let version = if record.kind == FileKind::Regular && record.links > 1 { record.version() } else { 0 };
-        let earlier = self.trashed_inodes.get(&(inode, directory));
-        let trashed = TrashedInode {
-            removed: time,
-            expiry: earlier.map_or(expiry, |earlier| earlier.expiry.max(expiry)),
-            owner: record.uid,
-            version,
-            xattrs_hash: if version == 0 { 0 } else { self.xattrs_hash(inode) },
-            bytes: None,
-            extra_memory: if record.is_directory() { self.extra_memory(inode) } else { 0 },
-            directory: record
-                .is_directory()
-                .then(|| self.removed_directory(inode, record.clone(), directory, time)),
-        };
-        self.put_trashed(inode, directory, trashed);
-    }
-
-    fn removed_directory(
-        &self,
-        id: InodeId,
-        mut record: Inode,
-        parent: InodeId,
-        time: WallTime,
-    ) -> Box<RemovedDirectory> {
-        probe!("a directory enters the trash");
-        record.set_parent(parent);
-        record.changed(time);
-        let xattrs = self.xattrs_of(id).map(|(key, xattr)| Keyed { key: key.clone(), record: xattr.clone() });
-        Box::new(RemovedDirectory {
-            acls: record.acls.kinds().filter_map(|kind| self.acls.keyed((id, kind))).collect(),
-            xattrs: xattrs.collect(),
-            inode: Keyed { key: id, record },
-        })
-    }
-
     /// Takes the place of an orphan's deletion, if it is in the trash. Returns whether it is.
     pub(crate) fn hide_if_trashed(&mut self, file: InodeId) -> bool {
-        if !self.is_trashed(file) || plant!("trashed-file-collected", false, true) {
+        if !self.trash.is_trashed(file) || plant!("trashed-file-collected", false, true) {
             return false;
         }
         probe!("a closed file stays in the trash");
         self.forget_orphan(file);
-        self.forget_locks(file);
-        let bytes = self.inodes.change(&file, Inode::hide).map(|record| record.covered());
-        self.count_hidden(file, bytes);
+        self.locks.forget(file);
+        let bytes = self.namespace.change_inode(&file, Inode::hide).map(|record| record.covered());
+        self.trash.count_hidden(&self.data, &self.namespace, file, bytes);
         true
-    }
-
-    pub(super) fn count_hidden(&mut self, file: InodeId, bytes: Option<u64>) {
-        if let Some((directory, trashed)) = self.first_trashed(file) {
-            let extra_memory = if bytes.is_some() { self.extra_memory(file) } else { 0 };
-            self.put_trashed(file, directory, TrashedInode { bytes, extra_memory, ..trashed.clone() });
-        }
     }
 
     /// For a removed inode that a merge or a recovery brings back. Its removed names are no longer shown.
     pub(crate) fn take_out_of_trash(&mut self, inode: InodeId) {
-        while let Some(directory) = self.removed_from(inode) {
-            self.take_trashed(inode, directory);
+        while let Some(directory) = self.trash.removed_from(inode) {
+            self.trash.take_trashed(inode, directory);
         }
-        self.forget_move(inode);
+        self.last_moves.forget(&self.trash, &self.namespace, inode);
     }
 }

@@ -84,12 +84,12 @@ impl Group {
     }
 
     fn collect(&mut self) {
-        self.apply(CommandKind::Collect { orphans: self.state.orphans_from(None).collect() });
+        self.apply(CommandKind::Collect { orphans: self.state.namespace.orphans_from(None).collect() });
     }
 
     fn expire_at(&mut self, second: i64) -> Vec<TrashItem> {
         self.second = second;
-        let items = Vec::from_iter(self.state.trash_until(WallTime(second * SECOND), |_| true));
+        let items = Vec::from_iter(self.state.trash.trash_until(WallTime(second * SECOND), |_| true));
         self.apply(CommandKind::PurgeTrash { items: items.clone(), reason: PurgeReason::Expiry });
         items
     }
@@ -115,7 +115,7 @@ fn a_purge_of_all_finds_a_file_whose_name_was_purged_early() {
     let (mut group, inode) = Group::new();
     group.run(unlink(ROOT, "file"));
     group.collect();
-    let names = group.state.trash_until(WallTime(i64::MAX), |_| true);
+    let names = group.state.trash.trash_until(WallTime(i64::MAX), |_| true);
     let items = Vec::from_iter(names.filter(|item| matches!(item.record, super::TrashKey::Name { .. })));
     group.apply(CommandKind::PurgeTrash { items, reason: PurgeReason::Memory });
     assert!(group.list(0, ROOT).is_empty() && group.state.is_hidden(inode));
@@ -139,11 +139,11 @@ fn a_closed_file_is_only_in_the_trash_until_it_expires() {
     }
     group.expire_at(DAY + 9);
     assert_eq!(query(&group.state, &Caller::ROOT, &map), Ok(before));
-    assert_eq!(group.state.trash_total(), TrashTotal { records: 2, files: 1, bytes: 100, extra_memory: 0 });
+    assert_eq!(group.state.trash.total(), TrashTotal { records: 2, files: 1, bytes: 100, extra_memory: 0 });
     assert_eq!((group.state.inodes_count(), group.state.totals(ROOT).bytes), (1, 0));
     let purged = group.expire_at(DAY + 10);
     assert_eq!(
-        (group.state.inodes.len(), group.state.garbage_count(), group.state.trash_memory()),
+        (group.state.namespace.inodes.len(), group.state.data.garbage_count(), group.state.trash_memory()),
         (1, 1, 0)
     );
 
@@ -151,7 +151,7 @@ fn a_closed_file_is_only_in_the_trash_until_it_expires() {
     create(&mut group.state, ROOT, "file");
     group.run(unlink(ROOT, "file"));
     group.apply(CommandKind::PurgeTrash { items: purged, reason: PurgeReason::Disks });
-    assert_eq!((group.list(0, ROOT).len(), group.state.early_purge()), (1, None));
+    assert_eq!((group.list(0, ROOT).len(), group.state.trash.early_purge()), (1, None));
 }
 
 #[test]
@@ -219,7 +219,7 @@ fn only_young_files_and_moves_skip_the_trash() {
     group.second = 5;
     group.run(rename("a", "b", RenameMode::Replace));
     group.run(rename("b", "file", RenameMode::Exchange));
-    assert_eq!(group.state.trash_total().records, 0);
+    assert_eq!(group.state.trash.total().records, 0);
     group.run(rename("file", "b", RenameMode::Whiteout));
     assert_eq!((group.list(0, ROOT).len(), group.lookup(0, ROOT, "b")), (1, Ok(file)));
 }
@@ -283,7 +283,7 @@ fn a_directory_stays_with_its_attributes_as_long_as_its_trash() {
     let value = query(&group.state, &Caller::ROOT, &Query::GetXattr { inode: inner, name: xattr });
     assert_eq!(value, Ok(Answer::Value("b".into())));
     group.expire_at(110);
-    assert_eq!(group.state.trash_total().records, 0);
+    assert_eq!(group.state.trash.total().records, 0);
 }
 
 #[test]
@@ -297,7 +297,7 @@ fn a_directory_stays_for_its_trash_if_the_clock_of_its_removal_is_ahead() {
     group.run(Op::Rmdir { parent: ROOT, name: name("directory") });
     assert_eq!([ROOT, directory].map(|directory| group.list(0, directory)), [["directory"], ["old"]]);
     group.expire_at(2 * DAY);
-    assert_eq!(group.state.trash_total().records, 0);
+    assert_eq!(group.state.trash.total().records, 0);
 }
 
 #[test]
@@ -316,14 +316,14 @@ fn each_removed_hard_link_keeps_its_file() {
     group.run(unlink(ROOT, "file"));
     group.collect();
     for directory in directories {
-        assert_eq!((group.lookup(0, directory, "link"), group.state.trash_total().bytes), (Ok(inode), 100));
+        assert_eq!((group.lookup(0, directory, "link"), group.state.trash.total().bytes), (Ok(inode), 100));
         let purge = Op::PurgeTrash { directory, after: 0, last: 0, inodes: vec![inode] };
         assert_eq!(group.run_as(1, purge.clone()), Err(Refusal::NotPermitted));
         group.run(purge);
         assert_eq!(group.lookup(0, directory, "link"), Err(Refusal::NotFound));
         group.run(Op::PurgeTrash { directory, after: 0, last: u64::MAX, inodes: Vec::new() });
     }
-    assert_eq!((group.state.attr(inode), group.state.trash_total().records), (None, 0));
+    assert_eq!((group.state.attr(inode), group.state.trash.total().records), (None, 0));
 }
 
 #[test]
@@ -340,7 +340,7 @@ fn the_estimates_of_memory_include_attributes() {
     let before = group.state.clone();
     group.expire_at(2 * DAY);
     let freed = before.memory() - group.state.memory();
-    for estimate in [before.trash_memory(), before.trash_total().memory()] {
+    for estimate in [before.trash_memory(), before.trash.total().memory()] {
         assert!(estimate.abs_diff(freed) < freed / 20, "{estimate} of {freed}");
     }
 }

@@ -1,7 +1,7 @@
 //! Lists what has changed between two snapshots, without a visit to what has not.
 
 use super::{UndoKey, Verdict};
-use crate::{State, fields};
+use crate::{State, Undo, fields};
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{InodeId, Slot};
 use std::ops::Range;
@@ -15,7 +15,7 @@ pub struct DiffCursor {
 
 fields!(struct DiffCursor { verdict, key });
 
-impl State {
+impl Undo {
     /// A slot's inodes of the snapshot `old` that changed before `new`, and perhaps some outside its tree. It visits `limit`
     /// records, so a page may be empty. An inode may appear on two pages.
     pub fn changed_inodes(
@@ -46,7 +46,9 @@ impl State {
         }
         (inodes, records.next().map(|(verdict, key, _)| DiffCursor { verdict, key }))
     }
+}
 
+impl State {
     /// Ranges of the file at `new`, outside which it has the bytes that it had at `old`. The last one covers all that
     /// exceeds the limit.
     pub fn changed_ranges(
@@ -59,9 +61,9 @@ impl State {
         let size_at = |number| self.attr_at(number, inode).map_or(0, |attr| attr.size);
         let size = size_at(new);
         let common = size.min(size_at(old));
-        let mut layers = self.layers(inode, old);
+        let mut layers = self.undo.layers(inode, old);
         layers.retain(|key| key.until < new);
-        let saved = self.pieces(inode, &layers, 0..common).filter(|piece| piece.file != Some(inode));
+        let saved = self.undo.pieces(inode, &layers, 0..common).filter(|piece| piece.file != Some(inode));
         let mut changed = saved.map(|piece| piece.range).chain((common < size).then_some(common..size));
         let mut ranges: Vec<Range<u64>> = Vec::new();
         for range in changed.by_ref().take(limit.max(1)) {

@@ -33,9 +33,33 @@ pub use records::{UndoKey, UndoTotal, Verdict};
 pub(crate) use values::SavedValue;
 
 use crate::command::Reply;
-use crate::{State, fields};
+use crate::store::subject::subject;
+use crate::{BySlot, State, StateTable, fields, undo};
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{InodeId, VolumeId};
+
+subject! {
+    /// What snapshots need of the files that have changed since.
+    pub struct Undo {
+        slot_tables {
+            volume_numbers: BySlot<StateTable<undo::VolumeNumbers>>,
+            /// What inodes were at earlier barriers, with the values and the data that have changed since.
+            undo_records: BySlot<StateTable<undo::UndoRecord>>,
+            saved_values: BySlot<StateTable<undo::SavedValue>>,
+            saved_ranges: BySlot<StateTable<undo::SavedRange>>,
+            undo_files: BySlot<StateTable<undo::UndoFile>> => pub(crate) undo_files,
+        }
+        slot_indexes {
+            /// Undo records by their verdict.
+            250 => undo_index: undo::UndoIndex,
+            251 => undo_totals: undo::UndoTotals,
+        }
+        tables {
+            /// One record, from the first barrier of a snapshot on.
+            group_numbers: StateTable<undo::Numbers>,
+        }
+    }
+}
 
 /// Each of these may be applied late or twice, and ignores the slots of other groups.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,10 +82,10 @@ fields!(enum UndoCommand {
 });
 
 pub(crate) fn apply(state: &mut State, command: &UndoCommand) -> Reply {
-    let mut work_left = state.deletable as usize;
+    let mut work_left = state.data.deletable as usize;
     match command {
         UndoCommand::Judge(verdicts) => {
-            verdicts.iter().for_each(|(key, needed_by)| state.judge_undo_record(*key, *needed_by));
+            verdicts.iter().for_each(|(key, needed_by)| state.undo.judge_record(*key, *needed_by));
             state.merge_dropped_records(work_left);
         }
         UndoCommand::End { scope, through } => state.end_snapshot_numbers(*scope, *through),

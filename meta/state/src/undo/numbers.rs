@@ -1,7 +1,7 @@
 //! The numbers that apply to an inode. Its *scope* has them: its volume, or else its group, which is written `None`.
 
 use crate::store::field::keyed_records;
-use crate::{Field, Reader, Sink, State, StateRecord, fields};
+use crate::{Field, Reader, Sink, State, StateRecord, Undo, fields};
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{InodeId, Slot, VolumeId};
 use std::collections::BTreeSet;
@@ -46,7 +46,7 @@ impl Numbers {
     }
 }
 
-impl State {
+impl Undo {
     pub fn snapshot_numbers(&self, scope: Option<VolumeId>) -> Numbers {
         let numbers = match scope {
             Some(volume) => self.volume_numbers.get(&volume.slot()).map(|numbers| numbers.0),
@@ -59,29 +59,6 @@ impl State {
         self.snapshot_numbers(inode.volume())
     }
 
-    pub fn raise_snapshot_number(&mut self, scope: Option<VolumeId>, current: SnapshotNumber) {
-        self.raise_snapshot_numbers(scope, Numbers { current, ..Numbers::default() });
-    }
-
-    /// The command's earlier changes lie before the new number, and its later changes after it.
-    pub fn raise_snapshot_numbers(&mut self, scope: Option<VolumeId>, other: Numbers) {
-        self.end_saving();
-        let own = self.snapshot_numbers(scope);
-        let raised = Numbers { current: own.current.max(other.current), ended: own.ended.max(other.ended) };
-        match scope {
-            _ if raised == own => {}
-            Some(volume) => _ = self.volume_numbers.insert(volume.slot(), VolumeNumbers(raised)),
-            None => _ = self.group_numbers.insert((), raised),
-        }
-        self.begin_saving();
-    }
-
-    pub(super) fn end_snapshot_numbers(&mut self, scope: Option<VolumeId>, through: SnapshotNumber) {
-        // A volume that has left has no numbers here, and must get none.
-        let ended = through.min(self.snapshot_numbers(scope).current);
-        self.raise_snapshot_numbers(scope, Numbers { ended, ..Numbers::default() });
-    }
-
     pub fn saving_scopes(&self) -> BTreeSet<Option<VolumeId>> {
         let scopes = self.volume_numbers.iter().map(|(slot, _)| slot.volume()).chain([None]);
         scopes.filter(|scope| self.snapshot_numbers(*scope).is_saving()).collect()
@@ -89,5 +66,30 @@ impl State {
 
     pub(super) fn has_saving_scope(&self) -> bool {
         self.snapshot_numbers(None).is_saving() || self.volume_numbers.summary().weight > 0
+    }
+}
+
+impl State {
+    pub fn raise_snapshot_number(&mut self, scope: Option<VolumeId>, current: SnapshotNumber) {
+        self.raise_snapshot_numbers(scope, Numbers { current, ..Numbers::default() });
+    }
+
+    /// The command's earlier changes lie before the new number, and its later changes after it.
+    pub fn raise_snapshot_numbers(&mut self, scope: Option<VolumeId>, other: Numbers) {
+        self.end_saving();
+        let own = self.undo.snapshot_numbers(scope);
+        let raised = Numbers { current: own.current.max(other.current), ended: own.ended.max(other.ended) };
+        match scope {
+            _ if raised == own => {}
+            Some(volume) => _ = self.undo.volume_numbers.insert(volume.slot(), VolumeNumbers(raised)),
+            None => _ = self.undo.group_numbers.insert((), raised),
+        }
+        self.begin_saving();
+    }
+
+    pub(super) fn end_snapshot_numbers(&mut self, scope: Option<VolumeId>, through: SnapshotNumber) {
+        // A volume that has left has no numbers here, and must get none.
+        let ended = through.min(self.undo.snapshot_numbers(scope).current);
+        self.raise_snapshot_numbers(scope, Numbers { ended, ..Numbers::default() });
     }
 }

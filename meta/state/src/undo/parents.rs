@@ -10,8 +10,8 @@ impl State {
     /// One span for each version of the directory that ends by `until`, from the newest to the oldest. The live one
     /// ends at the highest possible number. A root has itself as its parent.
     pub fn parent_spans(&self, directory: InodeId, until: SnapshotNumber) -> impl Iterator<Item = Span> {
-        let live = (until.0 == u32::MAX).then(|| self.inodes.get(&directory)).flatten();
-        let records = self.chain_from(UndoKey { inode: directory, until });
+        let live = (until.0 == u32::MAX).then(|| self.namespace.inodes().get(&directory)).flatten();
+        let records = self.undo.chain_from(UndoKey { inode: directory, until });
         let kept = records.filter(|(_, record)| record.verdict != Verdict::Dropped);
         let past = kept.map(|(key, record)| (&record.inode.record, key.until));
         let versions = live.map(|inode| (inode, until)).into_iter().chain(past);

@@ -4,7 +4,7 @@
 
 use super::{UndoKey, UndoRecord, Verdict};
 use crate::store::field::keyed_records;
-use crate::{COUNTER_MAX, State, fields};
+use crate::{COUNTER_MAX, State, Undo, fields};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Attr, FileExtent, NewSlice};
 use mooseng_core::random::mix;
@@ -41,40 +41,10 @@ pub fn is_undo_file(file: InodeId) -> bool {
     file.region() == UNDO_REGION
 }
 
-impl State {
+impl Undo {
     /// The file whose old data an undo file has. Any other file is its own original.
     pub fn original_of(&self, file: InodeId) -> InodeId {
         self.undo_files.get(&file).map_or(file, |owner| owner.0.inode)
-    }
-
-    /// The attributes by which workers store a file's extents. An undo file keeps the class of its time.
-    pub fn storage_attr(&self, file: InodeId) -> Option<Attr> {
-        let Some(UndoFile(key)) = self.undo_files.get(&file) else { return self.attr(file) };
-        Some(Attr { links: 0, ..self.undo_records.get(key)?.inode.record.attr(file) })
-    }
-
-    /// Prepares for a worker that stores a range of a file or an undo file anew. Older records read that range, too.
-    /// The newest one whose class forbids the new slices gets the old ones.
-    pub(crate) fn keep_past_classes(&mut self, file: InodeId, range: Range<u64>, slices: &[NewSlice]) {
-        let own = self.undo_files.get(&file).map(|owner| owner.0);
-        let inode = self.original_of(file);
-        let present = self.storage_attr(file).map(|attr| attr.class);
-        let forbids = |record: &UndoRecord| {
-            let class = record.inode.record.class();
-            Some(class) != present
-                && slices.iter().any(|new| !class.may_share(new.format.class, new.plain_length))
-        };
-        let older = self
-            .chain_from(own.unwrap_or(UndoKey::first_of(inode)))
-            .find(|(key, record)| Some(*key) != own && record.verdict != Verdict::Dropped && forbids(record));
-        let older = older.and_then(|(key, _)| self.kept_record(key)).map(|(key, _)| key);
-        let Some(older) = plant!("snapshot-follows-live-class", older, None) else { return };
-        probe!("a snapshot keeps data in their old class");
-        let layers = self.layers(inode, older.until);
-        let read = self.pieces(inode, &layers, range).filter(|piece| piece.file == Some(file));
-        for piece in Vec::from_iter(read) {
-            self.fill_record(older, piece.range, &mut { usize::MAX });
-        }
     }
 
     /// The record's first saved range that ends after this offset.
@@ -121,6 +91,61 @@ impl State {
         })
     }
 
+    fn add_saved_range(&mut self, key: UndoKey, range: Range<u64>) {
+        let start = self.saved_ranges.remove(&(key, range.start)).map_or(range.start, |before| before.start);
+        let after = self.saved_range_after(key, range.end).filter(|after| after.start == range.end);
+        self.saved_ranges.insert((key, after.map_or(range.end, |after| after.end)), SavedRange { start });
+    }
+
+    /// The id comes from a hash, because a counter would have to stay after the last snapshot.
+    fn file_of(&mut self, key: UndoKey) -> InodeId {
+        if let Some(file) = self.undo_records.get(&key).and_then(|record| record.file) {
+            return file;
+        }
+        let hash = mix(mix(key.inode.raw()) ^ u64::from(key.until.0));
+        let counters = (0..=COUNTER_MAX).map(|step| hash.wrapping_add(step) & COUNTER_MAX);
+        let mut ids =
+            counters.filter_map(|counter| InodeId::new(UNDO_REGION, IdKind::File, key.inode.slot(), counter));
+        let file =
+            ids.find(|id| !self.undo_files.contains(id)).expect("a slot has more ids than fit into memory");
+        self.undo_files.insert(file, UndoFile(key));
+        self.undo_records.change(&key, |record| record.file = Some(file));
+        file
+    }
+}
+
+impl State {
+    /// The attributes by which workers store a file's extents. An undo file keeps the class of its time.
+    pub fn storage_attr(&self, file: InodeId) -> Option<Attr> {
+        let Some(UndoFile(key)) = self.undo.undo_files.get(&file) else { return self.attr(file) };
+        Some(Attr { links: 0, ..self.undo.undo_records.get(key)?.inode.record.attr(file) })
+    }
+
+    /// Prepares for a worker that stores a range of a file or an undo file anew. Older records read that range, too.
+    /// The newest one whose class forbids the new slices gets the old ones.
+    pub(crate) fn keep_past_classes(&mut self, file: InodeId, range: Range<u64>, slices: &[NewSlice]) {
+        let own = self.undo.undo_files.get(&file).map(|owner| owner.0);
+        let inode = self.undo.original_of(file);
+        let present = self.storage_attr(file).map(|attr| attr.class);
+        let forbids = |record: &UndoRecord| {
+            let class = record.inode.record.class();
+            Some(class) != present
+                && slices.iter().any(|new| !class.may_share(new.format.class, new.plain_length))
+        };
+        let older = self
+            .undo
+            .chain_from(own.unwrap_or(UndoKey::first_of(inode)))
+            .find(|(key, record)| Some(*key) != own && record.verdict != Verdict::Dropped && forbids(record));
+        let older = older.and_then(|(key, _)| self.undo.kept_record(key)).map(|(key, _)| key);
+        let Some(older) = plant!("snapshot-follows-live-class", older, None) else { return };
+        probe!("a snapshot keeps data in their old class");
+        let layers = self.undo.layers(inode, older.until);
+        let read = self.undo.pieces(inode, &layers, range).filter(|piece| piece.file == Some(file));
+        for piece in Vec::from_iter(read) {
+            self.fill_record(older, piece.range, &mut { usize::MAX });
+        }
+    }
+
     pub(super) fn extents_of_piece<'a>(
         &'a self,
         piece: &Piece,
@@ -140,21 +165,21 @@ impl State {
 
     /// Gives a record what it reads from newer layers in this range, so no read changes. Returns whether it is done.
     pub(super) fn fill_record(&mut self, key: UndoKey, range: Range<u64>, work_left: &mut usize) -> bool {
-        let end = self.undo_records.get(&key).map_or(0, |record| record.size().min(range.end));
-        let layers = self.layers(key.inode, key.until);
+        let end = self.undo.undo_records.get(&key).map_or(0, |record| record.size().min(range.end));
+        let layers = self.undo.layers(key.inode, key.until);
         let mut start = range.start;
-        while let Some(gap) = self.first_gap(key, start..end) {
+        while let Some(gap) = self.undo.first_gap(key, start..end) {
             if *work_left == 0 && start > range.start {
                 return false;
             }
-            let piece = self.pieces(key.inode, &layers, gap).next().expect("a gap is not empty");
+            let piece = self.undo.pieces(key.inode, &layers, gap).next().expect("a gap is not empty");
             let (extents, taken_end) = self.take_from_piece(&piece, work_left);
             if !extents.is_empty() {
-                let file = self.undo_file_of(key);
+                let file = self.undo.file_of(key);
                 extents.iter().for_each(|extent| self.insert_extent(file, extent));
-                self.count_saved_bytes(key, length_of(&extents), 0);
+                self.undo.count_saved_bytes(key, length_of(&extents), 0);
             }
-            self.add_saved_range(key, piece.range.start..taken_end);
+            self.undo.add_saved_range(key, piece.range.start..taken_end);
             start = taken_end;
         }
         true
@@ -167,8 +192,8 @@ impl State {
         target: Option<UndoKey>,
         work_left: &mut usize,
     ) -> bool {
-        let Some(range) = self.saved_range_after(dropped, 0) else { return false };
-        let file = self.undo_records.get(&dropped).and_then(|record| record.file);
+        let Some(range) = self.undo.saved_range_after(dropped, 0) else { return false };
+        let file = self.undo.undo_records.get(&dropped).and_then(|record| record.file);
         let mut filling_left = *work_left;
         let (extents, end) = self.take_from_piece(&Piece { range: range.clone(), file }, work_left);
         if let Some(target) = plant!("undo-merge-loses-data", target, None) {
@@ -181,36 +206,14 @@ impl State {
         }
         if let Some(file) = file {
             extents.iter().for_each(|extent| self.cut(file, extent, range.start, end));
-            self.count_saved_bytes(dropped, 0, length_of(&extents));
+            self.undo.count_saved_bytes(dropped, 0, length_of(&extents));
         }
         if end == range.end {
-            self.saved_ranges.remove(&(dropped, range.end));
+            self.undo.saved_ranges.remove(&(dropped, range.end));
         } else {
-            self.saved_ranges.insert((dropped, range.end), SavedRange { start: end });
+            self.undo.saved_ranges.insert((dropped, range.end), SavedRange { start: end });
         }
         true
-    }
-
-    fn add_saved_range(&mut self, key: UndoKey, range: Range<u64>) {
-        let start = self.saved_ranges.remove(&(key, range.start)).map_or(range.start, |before| before.start);
-        let after = self.saved_range_after(key, range.end).filter(|after| after.start == range.end);
-        self.saved_ranges.insert((key, after.map_or(range.end, |after| after.end)), SavedRange { start });
-    }
-
-    /// The id comes from a hash, because a counter would have to stay after the last snapshot.
-    fn undo_file_of(&mut self, key: UndoKey) -> InodeId {
-        if let Some(file) = self.undo_records.get(&key).and_then(|record| record.file) {
-            return file;
-        }
-        let hash = mix(mix(key.inode.raw()) ^ u64::from(key.until.0));
-        let counters = (0..=COUNTER_MAX).map(|step| hash.wrapping_add(step) & COUNTER_MAX);
-        let mut ids =
-            counters.filter_map(|counter| InodeId::new(UNDO_REGION, IdKind::File, key.inode.slot(), counter));
-        let file =
-            ids.find(|id| !self.undo_files.contains(id)).expect("a slot has more ids than fit into memory");
-        self.undo_files.insert(file, UndoFile(key));
-        self.undo_records.change(&key, |record| record.file = Some(file));
-        file
     }
 }
 

@@ -8,7 +8,7 @@ use crate::namespace::entry::bucket;
 use crate::query::{ENTRIES_MAX, map_of, query_tables};
 use crate::quota::names::FurtherNames;
 use crate::volumes::is_root;
-use crate::{EntryKey, EntryRecord, Inode, State, SymlinkTarget, Xattr, XattrKey};
+use crate::{EntryKey, EntryRecord, Inode, State, SymlinkTarget, Undo, Xattr, XattrKey};
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::permission;
@@ -37,11 +37,11 @@ pub fn query(state: &State, number: SnapshotNumber, caller: &Caller, query: &Que
     let mut alone = past.alone();
     match query {
         Query::Lookup { name, .. } => {
-            permission::may_search(caller, alone.directory(past.id)?)?;
+            permission::may_search(caller, alone.namespace.directory(past.id)?)?;
             return past.lookup(name);
         }
         Query::ReadDir { cookie, limit, .. } => {
-            permission::may(caller, alone.directory(past.id)?, Access::READ)?;
+            permission::may(caller, alone.namespace.directory(past.id)?, Access::READ)?;
             return past.list(*cookie, *limit);
         }
         Query::Map { offset, length, .. } => {
@@ -50,19 +50,27 @@ pub fn query(state: &State, number: SnapshotNumber, caller: &Caller, query: &Que
         }
         Query::ReadLink { inode } => {
             if let Some(target) = state.value_in::<SymlinkTarget>(&past.layers, inode) {
-                alone.targets.insert(*inode, target);
+                alone.namespace.insert_target(*inode, target);
             }
         }
         Query::GetXattr { inode, .. } | Query::ListXattr { inode } => {
             let xattrs = state.values_in::<Xattr>(&past.layers, XattrKey::first(*inode));
             for (key, xattr) in xattrs.filter_map(|(_, xattr)| xattr) {
-                alone.xattrs.insert(key, xattr);
+                alone.namespace.insert_xattr(key, xattr);
             }
         }
         Query::GetAttr { .. } | Query::Parent { .. } | Query::Access { .. } | Query::GetLock { .. } => {}
         Query::Usage { .. } | Query::Space { .. } => return Err(Refusal::Unsupported),
     }
     query_tables(&alone, caller, query)
+}
+
+impl Undo {
+    /// The file that now has the extent which was at this offset: an undo file, or the live one.
+    pub fn file_at(&self, number: SnapshotNumber, inode: InodeId, offset: u64) -> InodeId {
+        let layers = self.layers(inode, number);
+        self.pieces(inode, &layers, offset..u64::MAX).next().and_then(|piece| piece.file).unwrap_or(inode)
+    }
 }
 
 impl State {
@@ -86,12 +94,6 @@ impl State {
         let further = self.values_in::<FurtherNames>(&past.layers, (inode, InodeId::default()));
         let further = further.filter_map(|(_, names)| names).map(|((_, directory), _)| directory);
         Ok(first.into_iter().chain(further.filter(|directory| Some(*directory) != first)).collect())
-    }
-
-    /// The file that now has the extent which was at this offset: an undo file, or the live one.
-    pub fn file_at(&self, number: SnapshotNumber, inode: InodeId, offset: u64) -> InodeId {
-        let layers = self.layers(inode, number);
-        self.pieces(inode, &layers, offset..u64::MAX).next().and_then(|piece| piece.file).unwrap_or(inode)
     }
 
     /// The first extents of a range.
@@ -126,15 +128,15 @@ impl State {
 
 impl<'a> Past<'a> {
     fn new(state: &'a State, number: SnapshotNumber, id: InodeId) -> Result<Self, Refusal> {
-        let numbers = state.numbers_of(id);
+        let numbers = state.undo.numbers_of(id);
         if number <= numbers.ended || number > numbers.current {
             return Err(Refusal::Stale);
         }
-        let layers = state.layers(id, number);
-        let inode = match layers.first().and_then(|key| state.undo_records.get(key)) {
+        let layers = state.undo.layers(id, number);
+        let inode = match layers.first().and_then(|key| state.undo.undo_records.get(key)) {
             Some(record) if record.verdict == Verdict::Dropped => None,
             Some(record) => Some(&record.inode.record),
-            None => state.inodes.get(&id),
+            None => state.namespace.inodes().get(&id),
         };
         let inode = inode.filter(|inode| inode.since < number && may_be_in_snapshot(id, inode));
         let inode = inode.ok_or(Refusal::Stale)?;
@@ -143,10 +145,10 @@ impl<'a> Past<'a> {
 
     fn alone(&self) -> State {
         let mut alone = State::empty(self.state.config, self.state.scalars.clone());
-        alone.inodes.insert(self.id, self.inode.clone());
+        alone.namespace.insert_inode(self.id, self.inode.clone());
         for kind in self.inode.acls.kinds() {
             if let Some(acl) = self.state.value_in::<Acl>(&self.layers, &(self.id, kind)) {
-                alone.acls.insert((self.id, kind), acl);
+                alone.namespace.insert_acl((self.id, kind), acl);
             }
         }
         alone
@@ -167,7 +169,7 @@ impl<'a> Past<'a> {
         let entry = entries.filter_map(|(_, entry)| entry).find(|entry| entry.name() == name.as_bytes());
         let entry = entry.ok_or(Refusal::NotFound)?;
         let inode = entry.inode();
-        if !self.state.owns(inode) || inode.volume() != self.id.volume() {
+        if !self.state.layout.owns(inode) || inode.volume() != self.id.volume() {
             return Ok(Answer::Elsewhere { inode, kind: entry.kind() });
         }
         self.state.attr_at(self.number, inode).map(Answer::Attr)
@@ -204,7 +206,7 @@ impl<'a> Past<'a> {
         pieces_max: usize,
     ) -> (impl Iterator<Item = FileExtent>, u64) {
         let end = offset.saturating_add(length);
-        let mut rest = self.state.pieces(self.id, &self.layers, offset..end.min(self.inode.size()));
+        let mut rest = self.state.undo.pieces(self.id, &self.layers, offset..end.min(self.inode.size()));
         let pieces = Vec::from_iter(rest.by_ref().take(pieces_max));
         let end = rest.next().map_or(end, |next| next.range.start);
         (pieces.into_iter().flat_map(move |piece| self.state.extents_of_piece(&piece)), end)

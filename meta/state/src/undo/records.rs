@@ -3,7 +3,7 @@
 use crate::store::by_slot::{BySlot, SlotKey, SlotSums, Summand};
 use crate::store::field::keyed_records;
 use crate::store::tree::Tree;
-use crate::{Inode, Keyed, State, fields};
+use crate::{Inode, Keyed, State, Undo, fields};
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{InodeId, Slot, VolumeId};
 use std::cmp::{Ordering, Reverse};
@@ -128,8 +128,8 @@ impl UndoRecord {
     }
 }
 
-impl State {
-    pub fn has_undo_records(&self, slot: Slot) -> bool {
+impl Undo {
+    pub fn has_records(&self, slot: Slot) -> bool {
         self.undo_records.partition(slot).is_some()
     }
 
@@ -138,17 +138,17 @@ impl State {
         self.chain_from(UndoKey::first_of(inode)).next().is_some()
     }
 
-    pub fn undo_records_count(&self) -> usize {
+    pub fn records_count(&self) -> usize {
         self.undo_records.len()
     }
 
     /// The records of each scope and verdict. It visits no record.
-    pub fn undo_totals(&self) -> impl Iterator<Item = (Option<VolumeId>, Verdict, UndoTotal)> + '_ {
+    pub fn totals(&self) -> impl Iterator<Item = (Option<VolumeId>, Verdict, UndoTotal)> + '_ {
         self.undo_totals.totals().map(|((verdict, scope), total)| (*scope, *verdict, *total))
     }
 
     /// The records with this verdict, by slot, each with its `since`.
-    pub fn undo_records(
+    pub fn records(
         &self,
         scope: Option<VolumeId>,
         verdict: Verdict,
@@ -167,7 +167,7 @@ impl State {
     }
 
     /// Every record with its `since`.
-    pub fn all_undo_records(&self) -> impl Iterator<Item = (UndoKey, SnapshotNumber, Verdict)> + '_ {
+    pub fn all_records(&self) -> impl Iterator<Item = (UndoKey, SnapshotNumber, Verdict)> + '_ {
         self.undo_records.iter().map(|(key, record)| (*key, record.since(), record.verdict))
     }
 
@@ -193,13 +193,13 @@ impl State {
         chain.find(|(_, record)| record.verdict != Verdict::Dropped)
     }
 
-    pub(super) fn insert_undo_record(&mut self, key: UndoKey, record: UndoRecord) {
-        self.index_undo_record(key, &record);
+    pub(super) fn insert_record(&mut self, key: UndoKey, record: UndoRecord) {
+        self.index_record(key, &record);
         let before = self.undo_records.insert(key, record);
         assert!(before.is_none(), "{key:?} exists already");
     }
 
-    pub(super) fn remove_undo_record(&mut self, key: UndoKey) -> Option<UndoRecord> {
+    pub(super) fn remove_record(&mut self, key: UndoKey) -> Option<UndoRecord> {
         let record = self.undo_records.remove(&key)?;
         self.undo_index.remove(&(key.slot(), (record.verdict, key)));
         self.undo_totals.subtract(key.slot(), (record.verdict, key.inode.volume()), record.total());
@@ -220,15 +220,15 @@ impl State {
         }
     }
 
-    fn index_undo_record(&mut self, key: UndoKey, record: &UndoRecord) {
+    fn index_record(&mut self, key: UndoKey, record: &UndoRecord) {
         self.undo_index.insert((key.slot(), (record.verdict, key)), record.since());
         self.undo_totals.add(key.slot(), (record.verdict, key.inode.volume()), record.total());
     }
 
-    pub(crate) fn rebuild_undo_indexes(&mut self) {
+    pub(crate) fn rebuild_indexes(&mut self) {
         self.undo_index = UndoIndex::default();
         self.undo_totals = UndoTotals::default();
-        self.undo_records.clone().iter().for_each(|(key, record)| self.index_undo_record(*key, record));
+        self.undo_records.clone().iter().for_each(|(key, record)| self.index_record(*key, record));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{UndoKey, UndoRecord, Verdict};
 use crate::volumes::is_held_file;
-use crate::{Inode, Keyed, State};
+use crate::{Inode, Keyed, Namespace, State, Undo};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{ContentChange, Op, Subject};
 use mooseng_core::{plant, probe};
@@ -11,131 +11,17 @@ use std::ops::Range;
 /// Besides the command's limit, a change may take this many steps for each range that it writes.
 const STEPS_PER_RANGE: usize = 2;
 
-impl State {
-    /// Lets the tables list their old values until [`Self::end_saving`].
-    pub(crate) fn begin_saving(&mut self) {
-        if self.has_saving_scope() {
-            self.inodes.begin_tracking();
-            self.entries.begin_tracking();
-            self.xattrs.begin_tracking();
-            self.acls.begin_tracking();
-            self.targets.begin_tracking();
-            self.further_names.begin_tracking();
-        }
-    }
-
-    pub(crate) fn end_saving(&mut self) {
-        if !self.inodes.is_tracking() {
-            return;
-        }
-        for (id, old) in self.inodes.end_tracking().iter() {
-            let is_unchanged = match (old, self.inodes.get(id)) {
-                (Some(old), Some(new)) => *new == old.with_atime(new.atime),
-                _ => false,
-            };
-            if !is_unchanged {
-                self.save_inode(*id, old.clone());
-            }
-        }
-        let entries = self.entries.end_tracking();
-        self.save_values(&entries);
-        let xattrs = self.xattrs.end_tracking();
-        self.save_values(&xattrs);
-        let acls = self.acls.end_tracking();
-        self.save_values(&acls);
-        let targets = self.targets.end_tracking();
-        self.save_values(&targets);
-        let further_names = self.further_names.end_tracking();
-        self.save_values(&further_names);
-    }
-
-    /// Saves a range that is about to change, and returns whether it is done. It takes at least one step, and a further
-    /// call with the same range continues.
-    pub(crate) fn save_first(&mut self, file: InodeId, range: Range<u64>, work_left: &mut usize) -> bool {
-        self.open_undo_record(file).is_none_or(|target| self.fill_record(target, range, work_left))
-    }
-
-    /// Saves all of a range. The callers have bounded that by [`Self::waits_to_save`] or [`Self::save_first`].
-    pub(crate) fn save_range(&mut self, file: InodeId, range: Range<u64>) {
-        if plant!("undo-skips-holes", true, self.extents_in(file, range.start, range.end).next().is_some()) {
-            let mut work_left = usize::MAX;
-            self.save_first(file, range, &mut work_left);
-        }
-    }
-
-    /// Prepares for a change of the inode. Returns the record that takes what the change replaces.
-    pub(super) fn open_undo_record(&mut self, inode: InodeId) -> Option<UndoKey> {
-        if !self.numbers_of(inode).is_saving() {
-            return None;
-        }
-        self.save_inode(inode, self.inodes.old_value(&inode).cloned());
-        self.kept_record(UndoKey::first_of(inode)).map(|(key, _)| key)
-    }
-
-    fn save_inode(&mut self, inode: InodeId, old: Option<Inode>) {
-        let numbers = self.numbers_of(inode);
-        if !numbers.is_saving() {
-            return;
-        }
-        let key = UndoKey { inode, until: numbers.current };
-        if let Some(record) = old.filter(|old| self.needs_record(inode, old))
-            && !self.undo_records.contains(&key)
-        {
-            probe!("a change makes an undo record");
-            let inode = Keyed { key: inode, record };
-            self.insert_undo_record(
-                key,
-                UndoRecord { inode, verdict: Verdict::Unjudged, file: None, bytes: 0 },
-            );
-        }
-        if self.inodes.get(&inode).is_some_and(|live| live.since != numbers.current) {
-            self.inodes.change(&inode, |live| live.since = numbers.current);
-        }
-    }
-
+impl Undo {
     fn needs_record(&self, inode: InodeId, record: &Inode) -> bool {
         record.since < self.numbers_of(inode).current && may_be_in_snapshot(inode, record)
     }
 
     /// The live inode, if its next change makes a record.
-    fn unsaved_inode(&self, inode: InodeId) -> Option<&Inode> {
+    fn unsaved_inode<'a>(&self, namespace: &'a Namespace, inode: InodeId) -> Option<&'a Inode> {
         if !self.numbers_of(inode).is_saving() {
             return None;
         }
-        self.inodes.get(&inode).filter(|record| self.needs_record(inode, record))
-    }
-
-    /// Does only a snapshot make this change take memory? Removals do not count, nor do commits, whose data are written.
-    pub fn grows_by_undo_record(&self, op: &Op) -> bool {
-        let counts = matches!(
-            op.shape().subject,
-            Subject::Attributes | Subject::Rename | Subject::Contents(ContentChange::Lengthen)
-        );
-        counts && op.changed_inodes().into_iter().flatten().any(|inode| self.unsaved_inode(inode).is_some())
-    }
-
-    /// Must the leader save in steps before this change? A volume has steps of its own for that.
-    pub fn waits_to_save(&self, op: &Op, work_max: u32) -> bool {
-        let Some((file, ranges)) = self.replaced_ranges(op).filter(|(file, _)| file.volume().is_none())
-        else {
-            return false;
-        };
-        let steps_max = (work_max as usize).saturating_add(STEPS_PER_RANGE * ranges.len());
-        let mut steps = 0;
-        for range in ranges {
-            steps += self.steps_to_save(file, range, steps_max - steps);
-            if steps > steps_max {
-                return true;
-            }
-        }
-        false
-    }
-
-    /// The start and the end of each range that the change replaces and that is not fully saved.
-    pub fn unsaved_ranges<'a>(&'a self, op: &Op) -> impl Iterator<Item = (u64, u64)> + use<'a> {
-        let (file, ranges) = self.replaced_ranges(op).unwrap_or_default();
-        let unsaved = ranges.into_iter().filter(move |range| self.steps_to_save(file, range.clone(), 0) > 0);
-        unsaved.map(|range| (range.start, range.end))
+        namespace.inodes().get(&inode).filter(|record| self.needs_record(inode, record))
     }
 
     fn replaced_ranges(&self, op: &Op) -> Option<(InodeId, Vec<Range<u64>>)> {
@@ -159,17 +45,133 @@ impl State {
         };
         Some((file, vec![range]))
     }
+}
+
+impl State {
+    /// Lets the tables list their old values until [`Self::end_saving`].
+    pub(crate) fn begin_saving(&mut self) {
+        if self.undo.has_saving_scope() {
+            self.namespace.begin_tracking();
+            self.quotas.begin_tracking();
+        }
+    }
+
+    pub(crate) fn end_saving(&mut self) {
+        if !self.namespace.inodes().is_tracking() {
+            return;
+        }
+        let replaced = self.namespace.end_tracking();
+        let further_names = self.quotas.end_tracking();
+        for (id, old) in replaced.inodes.iter() {
+            let is_unchanged = match (old, self.namespace.inodes().get(id)) {
+                (Some(old), Some(new)) => *new == old.with_atime(new.atime),
+                _ => false,
+            };
+            if !is_unchanged {
+                self.save_inode(*id, old.clone());
+            }
+        }
+        self.save_values(&replaced.entries);
+        self.save_values(&replaced.xattrs);
+        self.save_values(&replaced.acls);
+        self.save_values(&replaced.targets);
+        self.save_values(&further_names);
+    }
+
+    /// Saves a range that is about to change, and returns whether it is done. It takes at least one step, and a further
+    /// call with the same range continues.
+    pub(crate) fn save_first(&mut self, file: InodeId, range: Range<u64>, work_left: &mut usize) -> bool {
+        self.open_undo_record(file).is_none_or(|target| self.fill_record(target, range, work_left))
+    }
+
+    /// Saves all of a range. The callers have bounded that by [`Self::waits_to_save`] or [`Self::save_first`].
+    pub(crate) fn save_range(&mut self, file: InodeId, range: Range<u64>) {
+        if plant!("undo-skips-holes", true, self.extents_in(file, range.start, range.end).next().is_some()) {
+            let mut work_left = usize::MAX;
+            self.save_first(file, range, &mut work_left);
+        }
+    }
+
+    /// Prepares for a change of the inode. Returns the record that takes what the change replaces.
+    pub(super) fn open_undo_record(&mut self, inode: InodeId) -> Option<UndoKey> {
+        if !self.undo.numbers_of(inode).is_saving() {
+            return None;
+        }
+        self.save_inode(inode, self.namespace.inodes().old_value(&inode).cloned());
+        self.undo.kept_record(UndoKey::first_of(inode)).map(|(key, _)| key)
+    }
+
+    fn save_inode(&mut self, inode: InodeId, old: Option<Inode>) {
+        let numbers = self.undo.numbers_of(inode);
+        if !numbers.is_saving() {
+            return;
+        }
+        let key = UndoKey { inode, until: numbers.current };
+        if let Some(record) = old.filter(|old| self.undo.needs_record(inode, old))
+            && !self.undo.undo_records.contains(&key)
+        {
+            probe!("a change makes an undo record");
+            let inode = Keyed { key: inode, record };
+            self.undo
+                .insert_record(key, UndoRecord { inode, verdict: Verdict::Unjudged, file: None, bytes: 0 });
+        }
+        if self.namespace.inodes().get(&inode).is_some_and(|live| live.since != numbers.current) {
+            self.namespace.change_inode(&inode, |live| live.since = numbers.current);
+        }
+    }
+
+    /// Does only a snapshot make this change take memory? Removals do not count, nor do commits, whose data are written.
+    pub fn grows_by_undo_record(&self, op: &Op) -> bool {
+        let counts = matches!(
+            op.shape().subject,
+            Subject::Attributes | Subject::Rename | Subject::Contents(ContentChange::Lengthen)
+        );
+        counts
+            && op
+                .changed_inodes()
+                .into_iter()
+                .flatten()
+                .any(|inode| self.undo.unsaved_inode(&self.namespace, inode).is_some())
+    }
+
+    /// Must the leader save in steps before this change? A volume has steps of its own for that.
+    pub fn waits_to_save(&self, op: &Op, work_max: u32) -> bool {
+        let Some((file, ranges)) = self.undo.replaced_ranges(op).filter(|(file, _)| file.volume().is_none())
+        else {
+            return false;
+        };
+        let steps_max = (work_max as usize).saturating_add(STEPS_PER_RANGE * ranges.len());
+        let mut steps = 0;
+        for range in ranges {
+            steps += self.steps_to_save(file, range, steps_max - steps);
+            if steps > steps_max {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// The start and the end of each range that the change replaces and that is not fully saved.
+    pub fn unsaved_ranges<'a>(&'a self, op: &Op) -> impl Iterator<Item = (u64, u64)> + use<'a> {
+        let (file, ranges) = self.undo.replaced_ranges(op).unwrap_or_default();
+        let unsaved = ranges.into_iter().filter(move |range| self.steps_to_save(file, range.clone(), 0) > 0);
+        unsaved.map(|range| (range.start, range.end))
+    }
 
     /// Stops counting once the steps exceed `steps_max`.
     fn steps_to_save(&self, file: InodeId, range: Range<u64>, steps_max: usize) -> usize {
-        let (layers, size) = match (self.unsaved_inode(file), self.kept_record(UndoKey::first_of(file))) {
+        let (layers, size) = match (
+            self.undo.unsaved_inode(&self.namespace, file),
+            self.undo.kept_record(UndoKey::first_of(file)),
+        ) {
             (Some(live), _) => (Vec::new(), live.size()),
-            (None, Some((key, record))) => (self.layers(file, key.until), record.size()),
+            (None, Some((key, record))) => (self.undo.layers(file, key.until), record.size()),
             (None, None) => return 0,
         };
         let mut steps = 0;
-        for piece in self.pieces(file, &layers, range.start..range.end.min(size)) {
-            if layers.first().is_none_or(|target| self.first_gap(*target, piece.range.clone()).is_some()) {
+        for piece in self.undo.pieces(file, &layers, range.start..range.end.min(size)) {
+            if layers.first().is_none_or(|target| self.undo.first_gap(*target, piece.range.clone()).is_some())
+            {
                 steps +=
                     self.extents_of_piece(&piece).take((steps_max - steps).saturating_add(1)).count().max(1);
             }

@@ -18,7 +18,7 @@ const FIRST: SnapshotNumber = SnapshotNumber(1);
 fn temporary_files_and_access_times_save_nothing() {
     let (mut state, file) = with_file();
     state.raise_snapshot_number(None, FIRST);
-    state.inodes.change(&file, |record| record.atime = WallTime(99));
+    state.namespace.inodes.change(&file, |record| record.atime = WallTime(99));
     let temporary = create(&mut state, InodeId::ROOT, "temporary");
     overwrite(&mut state, temporary);
     mutate(
@@ -27,8 +27,8 @@ fn temporary_files_and_access_times_save_nothing() {
         Op::Unlink { parent: InodeId::ROOT, name: name("temporary"), expected: None },
     )
     .unwrap();
-    assert_eq!(Vec::from_iter(state.all_undo_records().map(|(key, ..)| key.inode)), [InodeId::ROOT]);
-    assert_eq!(state.saved_values.len() + state.saved_ranges.len(), 0);
+    assert_eq!(Vec::from_iter(state.undo.all_records().map(|(key, ..)| key.inode)), [InodeId::ROOT]);
+    assert_eq!(state.undo.saved_values.len() + state.undo.saved_ranges.len(), 0);
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn nothing_is_saved_after_the_last_snapshot() {
     apply_next(&mut state, CommandKind::Undo(UndoCommand::End { scope: None, through: FIRST }));
     assert!(!state.grows_by_undo_record(&chmod));
     overwrite(&mut state, file);
-    assert_eq!(state.all_undo_records().count(), 0);
+    assert_eq!(state.undo.all_records().count(), 0);
     state.raise_snapshot_number(None, SnapshotNumber(2));
     assert_eq!(state.attr_at(FIRST, file), Err(Refusal::Stale));
 }
@@ -62,8 +62,8 @@ fn a_slot_moves_with_its_records_and_the_number_at_its_release() {
     slots::conclude(&mut source, &mut target);
     slots::write(&mut target, file);
     assert_eq!(maps(&target), before);
-    assert_eq!(target.undo_records(None, Verdict::Unjudged, None).count(), 2);
-    assert_eq!(source.undo_totals().count(), 0);
+    assert_eq!(target.undo.records(None, Verdict::Unjudged, None).count(), 2);
+    assert_eq!(source.undo.totals().count(), 0);
     assert_eq!([&source, &target].map(check), [Ok(()), Ok(())]);
 }
 
@@ -78,10 +78,10 @@ fn a_move_without_the_number_is_noticed() {
 fn an_undo_file_counts_as_its_original_and_no_client_reaches_it() {
     let (mut state, file) = with_file();
     let slice = overwrite(&mut state, file);
-    state.mark(slice, SliceMark::Mixed { owner: Some(file) });
+    state.data.mark(slice, SliceMark::Mixed { owner: Some(file) });
     state.raise_snapshot_number(None, FIRST);
     overwrite(&mut state, file);
-    let inode = state.file_at(FIRST, file, 0);
+    let inode = state.undo.file_at(FIRST, file, 0);
     assert!(inode != file && !state.is_mixed_for(inode, slice));
     assert_eq!(mutate(&mut state, SESSION, Op::Punch { inode, offset: 0, length: 1 }), Err(Refusal::Stale));
     let map = Query::Map { inode, offset: 0, length: 1 };
@@ -104,8 +104,8 @@ fn a_fragmented_file_is_saved_in_steps_before_its_deletion() {
     mutate(&mut state, SESSION, Op::Unlink { parent: InodeId::ROOT, name: name("file"), expected: None })
         .unwrap();
     for _ in 0..6 {
-        assert!(state.is_orphan(inode));
-        state.deletable = 4;
+        assert!(state.namespace.is_orphan(inode));
+        state.data.deletable = 4;
         crate::namespace::unlink::collect(&mut state, &[inode]);
     }
     assert_eq!(state.attr(inode), None);
@@ -118,7 +118,7 @@ fn a_page_skips_a_bounded_number_of_newer_names() {
     state.raise_snapshot_number(None, FIRST);
     for cookie in 1..=9_000 {
         let entry = crate::EntryRecord::new(&name("newer"), file, state.attr(file).unwrap().kind);
-        state.entries.insert(crate::EntryKey { directory: InodeId::ROOT, cookie }, entry);
+        state.namespace.entries.insert(crate::EntryKey { directory: InodeId::ROOT, cookie }, entry);
     }
     state.end_saving();
     let page = |cookie| {

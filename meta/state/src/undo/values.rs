@@ -6,7 +6,8 @@ use crate::store::by_slot::SlotKey;
 use crate::store::field::keyed_records;
 use crate::store::tracked::{OldValues, Tracked};
 use crate::{
-    EntryKey, EntryRecord, Field, Reader, Sink, State, StateRecord, SymlinkTarget, Xattr, XattrKey, fields,
+    EntryKey, EntryRecord, Field, Reader, Sink, State, StateRecord, SymlinkTarget, Undo, Xattr, XattrKey,
+    fields,
 };
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Acl, AclKind};
@@ -57,10 +58,10 @@ pub(super) trait Value: StateRecord<Key: SlotKey> + PartialEq + 'static {
 }
 
 macro_rules! values {
-    ($($record:ty: $table:ident, |$key:ident: $key_type:ty| $split:expr;)*) => {$(
+    ($($record:ty: $subject:ident.$table:ident, |$key:ident: $key_type:ty| $split:expr;)*) => {$(
         impl Value for $record {
             fn table(state: &State) -> &Tracked<Self> {
-                &state.$table
+                state.$subject.$table()
             }
 
             fn split($key: &$key_type) -> (InodeId, ValueKey) {
@@ -71,11 +72,11 @@ macro_rules! values {
 }
 
 values! {
-    EntryRecord: entries, |key: EntryKey| (key.directory, ValueKey::Entry(key.cookie));
-    Xattr: xattrs, |key: XattrKey| (key.inode, ValueKey::Xattr(Encoded(key.name().into())));
-    Acl: acls, |key: (InodeId, AclKind)| (key.0, ValueKey::Acl { is_default: key.1 == AclKind::Default });
-    SymlinkTarget: targets, |key: InodeId| (*key, ValueKey::Target);
-    FurtherNames: further_names, |key: (InodeId, InodeId)| (key.0, ValueKey::FurtherNames(key.1));
+    EntryRecord: namespace.entries, |key: EntryKey| (key.directory, ValueKey::Entry(key.cookie));
+    Xattr: namespace.xattrs, |key: XattrKey| (key.inode, ValueKey::Xattr(Encoded(key.name().into())));
+    Acl: namespace.acls, |key: (InodeId, AclKind)| (key.0, ValueKey::Acl { is_default: key.1 == AclKind::Default });
+    SymlinkTarget: namespace.targets, |key: InodeId| (*key, ValueKey::Target);
+    FurtherNames: quotas.further_names, |key: (InodeId, InodeId)| (key.0, ValueKey::FurtherNames(key.1));
 }
 
 impl ValueKey {
@@ -112,27 +113,7 @@ impl SavedValue {
     }
 }
 
-impl State {
-    pub(super) fn save_values<R: Value>(&mut self, old_values: &OldValues<R>) {
-        for (key, old) in old_values.iter() {
-            let (inode, value_key) = R::split(key);
-            if old.as_ref() == R::table(self).get(key) {
-                continue;
-            }
-            let Some(target) = self.open_undo_record(inode) else { continue };
-            let layers = self.layers(inode, target.until);
-            let Some(saved) = self.saved_value(&layers, &value_key) else {
-                self.saved_values.insert((target, value_key), SavedValue::of(key, old.as_ref()));
-                continue;
-            };
-            // So a temporary name leaves nothing behind.
-            if layers.len() == 1 && *saved == SavedValue::of(key, R::table(self).get(key)) {
-                probe!("a saved value is live again");
-                self.saved_values.remove(&(target, value_key));
-            }
-        }
-    }
-
+impl Undo {
     /// Moves one value out of a dropped record. Returns false if it has none.
     pub(super) fn merge_value(&mut self, dropped: UndoKey, target: Option<UndoKey>) -> bool {
         let first = self.saved_values.first_from(&(dropped, ValueKey::FIRST));
@@ -153,9 +134,31 @@ impl State {
     fn saved_value(&self, layers: &[UndoKey], key: &ValueKey) -> Option<&SavedValue> {
         layers.iter().find_map(|layer| self.saved_values.get(&(*layer, key.clone())))
     }
+}
+
+impl State {
+    pub(super) fn save_values<R: Value>(&mut self, old_values: &OldValues<R>) {
+        for (key, old) in old_values.iter() {
+            let (inode, value_key) = R::split(key);
+            if old.as_ref() == R::table(self).get(key) {
+                continue;
+            }
+            let Some(target) = self.open_undo_record(inode) else { continue };
+            let layers = self.undo.layers(inode, target.until);
+            let Some(saved) = self.undo.saved_value(&layers, &value_key) else {
+                self.undo.saved_values.insert((target, value_key), SavedValue::of(key, old.as_ref()));
+                continue;
+            };
+            // So a temporary name leaves nothing behind.
+            if layers.len() == 1 && *saved == SavedValue::of(key, R::table(self).get(key)) {
+                probe!("a saved value is live again");
+                self.undo.saved_values.remove(&(target, value_key));
+            }
+        }
+    }
 
     pub(super) fn value_in<R: Value>(&self, layers: &[UndoKey], key: &R::Key) -> Option<R> {
-        match self.saved_value(layers, &R::split(key).1) {
+        match self.undo.saved_value(layers, &R::split(key).1) {
             Some(saved) => saved.decode::<R>().map(|(_, record)| record),
             None => R::table(self).get(key).cloned(),
         }
@@ -170,7 +173,7 @@ impl State {
         let (inode, first_key) = R::split(&first);
         let kind = std::mem::discriminant(&first_key);
         let mut walks = Vec::from_iter(layers.iter().map(|&layer| {
-            let values = self.saved_values.iter_from(&(layer, first_key.clone()));
+            let values = self.undo.saved_values.iter_from(&(layer, first_key.clone()));
             values.take_while(move |((of, key), _)| *of == layer && std::mem::discriminant(key) == kind)
         }));
         let mut advance =

@@ -68,8 +68,8 @@ impl Ascent {
 
     fn can_step(&self, state: &State) -> bool {
         self.end.is_none()
-            && state.owns(self.at)
-            && !(self.view == View::Live && state.is_wholly_locked(self.at))
+            && state.layout.owns(self.at)
+            && !(self.view == View::Live && state.transactions.is_wholly_locked(self.at))
     }
 
     fn step(&mut self, state: &State, caller: &Caller, export_root: Option<InodeId>) -> Option<AscentEnd> {
@@ -90,7 +90,9 @@ impl Ascent {
         }
         let parent = match self.view {
             View::Snapshot(number) => state.parents_at(number, self.at).unwrap_or_default().pop(),
-            View::Live | View::Trash => state.recorded_parent(state.alias_of(self.at).unwrap_or(self.at)),
+            View::Live | View::Trash => {
+                state.namespace.recorded_parent(state.alias_of(self.at).unwrap_or(self.at))
+            }
         };
         match parent {
             Some(parent) if parent != self.at && self.depth < STEPS_MAX => {

@@ -37,7 +37,7 @@ impl State {
         known.extend(&extents);
         known.sort_unstable_by_key(|extent| (extent.slice, extent.slice_offset));
         let is_whole = |of_slice: &&[FileExtent]| {
-            let used = self.slice_use(inode, of_slice[0].slice);
+            let used = self.data.slice_use(inode, of_slice[0].slice);
             used.is_some_and(|used| used.is_inline || covers(of_slice, used.length))
         };
         let whole = known.chunk_by(|left, right| left.slice == right.slice).filter(is_whole);

@@ -37,7 +37,7 @@ pub(crate) fn is_unplaced(id: InodeId, inode: &Inode) -> bool {
 
 /// Gives a volume's root its name. Its attributes stay, because all regions share them.
 pub(crate) fn attach<'a>(state: &State, key: EntryKey, name: &'a Name, root: InodeId) -> Planned<'a> {
-    if !is_unplaced(root, state.linked_inode(root)?) {
+    if !is_unplaced(root, state.namespace.linked_inode(root)?) {
         return Err(Refusal::VolumeRoot);
     }
     let answer = Answer::Attr(state.attr(root).ok_or(Refusal::Stale)?);
@@ -47,8 +47,8 @@ pub(crate) fn attach<'a>(state: &State, key: EntryKey, name: &'a Name, root: Ino
 impl State {
     /// Ends a member whose root is being removed. The counters of its slot stay.
     pub(crate) fn forget_volume(&mut self, volume: VolumeId) {
-        self.inodes.remove(&volume.held_file());
-        self.volume_parts.replace(volume.slot(), StateTable::default());
+        self.namespace.remove_inode(volume.held_file());
+        self.volumes.volume_parts.replace(volume.slot(), StateTable::default());
     }
 
     /// Such a slot must stay in the group to which the requests were sent.
@@ -64,7 +64,7 @@ impl State {
 
     /// Other regions may know of changes and votes that a restored state has lost.
     pub(crate) fn mark_members_restored(&mut self) {
-        for volume in self.volumes() {
+        for volume in self.volumes.ids() {
             self.change_member(volume, |member| {
                 if member.phase != Phase::Dropped {
                     plant!("restore-keeps-member-id", member.phase = Phase::Restored, ());
@@ -93,10 +93,10 @@ impl State {
 
     /// Checks that no name or extent crosses a border, and that each member has its root and its held data.
     pub(crate) fn check_volumes(&self) -> Result<(), String> {
-        if !self.has_volumes() {
+        if !self.volumes.has_any() {
             return Ok(());
         }
-        for (directory, _, inode) in self.names() {
+        for (directory, _, inode) in self.namespace.names() {
             let expected = if is_root(inode) { None } else { inode.volume() };
             if directory.volume() != expected {
                 return Err(format!("the name of {inode} in {directory} crosses the border of a volume"));
@@ -107,9 +107,9 @@ impl State {
         {
             return Err(format!("an extent of {inode} crosses the border of a volume"));
         }
-        for volume in self.volumes() {
-            let held = self.inodes.get(&volume.held_file()).map(Inode::covered);
-            if self.volume_member(volume).is_none() || !self.inodes.contains(&volume.root()) {
+        for volume in self.volumes.ids() {
+            let held = self.namespace.inodes().get(&volume.held_file()).map(Inode::covered);
+            if self.volume_member(volume).is_none() || !self.namespace.inodes().contains(&volume.root()) {
                 return Err(format!("volume {} has no member or no root", volume.get()));
             }
             if held != Some(self.view(volume).bytes_in_runs()) {

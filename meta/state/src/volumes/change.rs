@@ -114,7 +114,7 @@ impl Volume<'_> {
         if let Some(origin) = &change.origin {
             self.record_reply(origin);
         }
-        Arc::make_mut(self.state.last_changes.get_or_insert_default()).push((self.id, change));
+        Arc::make_mut(self.state.current.changes.get_or_insert_default()).push((self.id, change));
         Ok(())
     }
 
@@ -136,7 +136,7 @@ impl Volume<'_> {
                 self.remove(Table::Openers, &[file.raw()]);
                 self.remove(Table::Discards, &[file.raw()]);
                 if self.view().is_unnamed(*file) {
-                    self.state.inodes.change(file, |record| record.add_links(0));
+                    self.state.namespace.change_inode(file, |record| record.add_links(0));
                 }
             }
             Effect::Write { write, .. } => self.record_missed_write(change, write),
@@ -160,7 +160,7 @@ impl Volume<'_> {
 
     pub(super) fn mark_unnamed(&mut self, file: InodeId) {
         if self.view().is_removed(file) {
-            self.state.inodes.change(&file, |record| *record = Inode::unnamed(record.clone()));
+            self.state.namespace.change_inode(&file, |record| *record = Inode::unnamed(record.clone()));
         }
     }
 }

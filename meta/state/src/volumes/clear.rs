@@ -173,7 +173,7 @@ impl Volume<'_> {
         inode: InodeId,
         path: Bytes,
     ) -> Result<Option<Step>, VolumeError> {
-        if !self.state.is_empty(inode) {
+        if !self.state.namespace.is_empty_directory(inode) {
             return Ok(Some(Step::Clear { purpose, step: ClearStep::Names { directory: inode, path } }));
         }
         self.unlink(inode, &place)?;
@@ -181,7 +181,7 @@ impl Volume<'_> {
         if !self.view().is_removed(inode) {
             return Ok(None);
         }
-        self.state.orphans.insert(inode, Orphan);
+        self.state.namespace.add_orphan(inode);
         if purpose == Purpose::SavingResync
             && self.view().is_unsent(inode)
             && let Some(node) = self.view().node(inode).filter(|node| node.kind == FileKind::Regular)
@@ -270,8 +270,8 @@ impl Volume<'_> {
         if purpose == Purpose::Drop {
             self.remove_xattrs(root);
         }
-        self.state.set_quota(root, QuotaLimits::default());
-        self.state.inodes.change(&root, |record| {
+        self.state.quotas.set(&self.state.layout, &self.state.scalars, root, QuotaLimits::default());
+        self.state.namespace.change_inode(&root, |record| {
             record.set_flags(InodeFlags::NONE);
             record.changed(record.ctime);
         });
@@ -285,7 +285,7 @@ impl Volume<'_> {
         {
             self.state.remove_inode(root);
         } else {
-            self.state.inodes.change(&root, |record| record.mark_dropped());
+            self.state.namespace.change_inode(&root, |record| record.mark_dropped());
         }
     }
 }

@@ -73,7 +73,7 @@ pub fn named_inodes(state: &State, volume: VolumeId, command: &VolumeCommand) ->
 
 pub(crate) fn apply(state: &mut State, time: WallTime, step: &VolumeStep) -> Reply {
     let slot = step.volume.slot();
-    if !state.owns_slot(slot) {
+    if !state.layout.owns_slot(slot) {
         return Reply::WrongGroup { slot };
     }
     let Some(mut member) = state.volume_member(step.volume) else {
@@ -100,12 +100,12 @@ pub(crate) fn apply(state: &mut State, time: WallTime, step: &VolumeStep) -> Rep
     if let Err(error @ VolumeError::Malformed(_)) = &result {
         stop(&mut member, error);
     }
-    slices.0.keys().for_each(|slice| volume.state.release(*slice));
+    slices.0.keys().for_each(|slice| volume.state.data.release(&volume.state.backups, *slice));
     // The last step of a drop may have removed the member.
-    if volume.state.inodes.contains(&step.volume.root()) {
+    if volume.state.namespace.inodes().contains(&step.volume.root()) {
         member.save(&mut volume);
         if made_changes && !member.makes_changes() {
-            let position = volume.state.ownership(slot).position(volume.state.applied());
+            let position = volume.state.layout.ownership(slot).position(volume.state.applied());
             volume.set_number(Number::DeposedAt, position);
         }
     }
@@ -114,28 +114,28 @@ pub(crate) fn apply(state: &mut State, time: WallTime, step: &VolumeStep) -> Rep
 
 fn create(state: &mut State, time: WallTime, new: &NewMember) -> Result<(), VolumeError> {
     let root = new.volume.id.root();
-    if state.is_locked(root) || state.inodes.contains(&root) {
+    if state.is_locked(root) || state.namespace.inodes().contains(&root) {
         return Err(VolumeError::Busy);
     }
     let mut held = Inode::file(0, 0, 0, WallTime(0));
     held.add_links(-1);
-    state.inodes.insert(new.volume.id.held_file(), held);
-    state.inodes.insert(root, Inode::directory(root, 0o755, 0, 0, WallTime(0)));
+    state.namespace.insert_inode(new.volume.id.held_file(), held);
+    state.namespace.insert_inode(root, Inode::directory(root, 0o755, 0, 0, WallTime(0)));
     for inode in [root, new.volume.id.held_file()] {
         let retention = state.config.root_retention;
-        state.inodes.change(&inode, |record| {
+        state.namespace.change_inode(&inode, |record| {
             record.set_class(new.class);
             record.set_retention(retention);
         });
     }
     let member = Member::new(new);
-    let counter = state.counters.get(&root.slot().get()).map(|counter| counter.0);
+    let counter = state.namespace.counters().get(&root.slot().get()).map(|counter| counter.0);
     let mut volume = Volume::new(state, &member, time);
     // An earlier member has left it above all that mounts may remember.
     if let Some(counter) = counter {
         volume.set_number(Number::FirstInodeVersion, counter);
         volume.set_number(Number::ReplacementsMax, counter);
-        volume.state.inodes.change(&root, |record| record.raise_version(counter));
+        volume.state.namespace.change_inode(&root, |record| record.raise_version(counter));
     }
     member.save(&mut volume);
     Ok(())
@@ -188,7 +188,7 @@ impl Volume<'_> {
 
     pub(super) fn abandon(&mut self, session: SessionId, slice: SliceId) {
         if slice.slot() == self.id.slot() && self.state.slice_state(slice) == SliceState::Pending(session) {
-            self.state.take_pending(slice);
+            self.state.data.take_pending(slice);
         }
     }
 
@@ -293,7 +293,7 @@ impl Volume<'_> {
         }
         // The sweep ends the numbers once the catalog has no snapshot of the volume, and can get none.
         if matches!(command, MemberCommand::SetPhase(Phase::Dropped))
-            && self.state.snapshot_numbers(Some(self.id)).is_saving()
+            && self.state.undo.snapshot_numbers(Some(self.id)).is_saving()
         {
             return Err(VolumeError::Busy);
         }
@@ -301,7 +301,7 @@ impl Volume<'_> {
         let before = member.vector.clone();
         member.execute(self, time, command)?;
         if member.phase == Phase::Dropped {
-            self.state.lose_replies(self.id, |_| true);
+            self.state.sessions.lose_replies(self.id, |_| true);
         }
         if member.vector != before
             && let Some(change) = member.last_change(&self.view())

@@ -84,7 +84,7 @@ impl State {
 
     pub(crate) fn record_batch_shown(&mut self, volume: VolumeId, request: &SessionRequest) {
         if let Some(member) = self.volume_member(volume).filter(|member| member.mode == Mode::Strong) {
-            self.record_shown(request.session, request.sequence, member.position);
+            self.sessions.record_shown(request.session, request.sequence, member.position);
         }
     }
 }

@@ -7,7 +7,7 @@ use super::records::{Number, Table};
 use super::trash::Removals;
 use super::{Volume, is_root, is_unplaced, malformed, require};
 use crate::deltas::{Delta, DeltaEdit};
-use crate::{EntryLookup, Inode, Orphan, State, SymlinkTarget};
+use crate::{EntryLookup, Inode, Orphan, State, SymlinkTarget, hierarchy};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::FileKind;
 use mooseng_core::namespace::rules::links::NameChange;
@@ -98,7 +98,7 @@ impl Volume<'_> {
             }
             &TreeEdit::Undo { file, version, count } => {
                 // The versions of a forged image may form a cycle.
-                let records = self.state.volume_parts.summary_of(self.id.slot()).records;
+                let records = self.state.volumes.volume_parts.summary_of(self.id.slot()).records;
                 require(count as usize <= records, "more writes are taken back than exist")?;
                 self.view().size_of(file)?;
                 self.share_again(file, edited)?.is_replaced = true;
@@ -155,8 +155,8 @@ impl Volume<'_> {
 
     /// If `target` gets trash from another place, it counts as moved, too.
     fn note_union(&mut self, source: InodeId, target: InodeId, united: &Edited) {
-        let is_from_elsewhere = united.unlinked_from != self.state.recorded_parent(target)
-            || self.state.last_moves.contains(&source);
+        let is_from_elsewhere = united.unlinked_from != self.state.namespace.recorded_parent(target)
+            || self.state.last_moves.records().contains(&source);
         if is_from_elsewhere && !self.state.has_empty_trash(source) && self.view().is_inside(target) {
             self.note_move(target, &Edited::default());
         }
@@ -175,13 +175,19 @@ impl Volume<'_> {
     /// If these edits do not show where a directory comes from, it may have been anywhere in the volume.
     fn note_move(&mut self, id: InodeId, edited: &Edited) {
         let has_past = || {
-            self.state.has_past(id)
+            self.state.undo.has_past(id)
                 || !self.state.has_empty_trash(id)
-                || (self.state.snapshot_numbers(Some(self.id)).is_saving()
+                || (self.state.undo.snapshot_numbers(Some(self.id)).is_saving()
                     && self.view().previous(id).is_some())
         };
         if id.kind() == IdKind::Directory && (!edited.is_new || has_past()) {
-            self.state.note_move(id, edited.unlinked_from.unwrap_or(self.id.root()), self.time);
+            self.state.last_moves.note(
+                &self.state.undo,
+                &self.state.namespace,
+                id,
+                edited.unlinked_from.unwrap_or(self.id.root()),
+                self.time,
+            );
         }
     }
 
@@ -198,24 +204,28 @@ impl Volume<'_> {
 
     fn require_unused(&self, directory: InodeId) -> Result<(), VolumeError> {
         let has_no_place = is_unplaced(directory, self.view().inode(directory)?) && !is_root(directory);
-        require(has_no_place && self.state.is_empty(directory), "a directory still has a name or entries")
+        require(
+            has_no_place && self.state.namespace.is_empty_directory(directory),
+            "a directory still has a name or entries",
+        )
     }
 
     fn finish_inode(&mut self, id: InodeId, edited: &Edited) -> Result<(), VolumeError> {
-        let changed =
-            self.state.inodes.change(&id, |record| match edited.has_new_data || edited.is_replaced {
+        let changed = self.state.namespace.change_inode(&id, |record| {
+            match edited.has_new_data || edited.is_replaced {
                 true => record.contents_changed(record.ctime),
                 false => record.changed(record.ctime),
-            });
+            }
+        });
         let Some(record) = changed else { return Ok(()) };
         if is_unplaced(id, &record) && !is_root(id) {
-            let is_alias = self.state.alias_of(id).is_some() && self.state.is_empty(id);
+            let is_alias = self.state.alias_of(id).is_some() && self.state.namespace.is_empty_directory(id);
             return require(is_alias || self.state.is_merging(self.id), "a directory is left without a name");
         }
         if record.links == 0 {
-            self.state.orphans.insert(id, Orphan);
+            self.state.namespace.add_orphan(id);
             if let Some(directory) = edited.unlinked_from {
-                self.state.limit_orphan(id, directory);
+                self.state.quotas.limit_orphan(hierarchy!(self.state), &self.state.scalars, id, directory);
             }
         }
         if edited.is_replaced && !edited.is_new {
@@ -227,7 +237,7 @@ impl Volume<'_> {
     fn create(&mut self, id: InodeId, node: &Node) -> Result<(), VolumeError> {
         let hidden = self.drop_from_trash(id, node.kind);
         require(
-            self.view().is_inside(id) && !self.state.inodes.contains(&id),
+            self.view().is_inside(id) && !self.state.namespace.inodes().contains(&id),
             "a new inode has an unusable id",
         )?;
         let time = WallTime(0);
@@ -255,9 +265,9 @@ impl Volume<'_> {
             self.steps.push_back(Step::Resize { file: id, size: 0 });
         }
         self.skip_past(id);
-        self.state.inodes.insert(id, record);
+        self.state.namespace.insert_inode(id, record);
         if let Some(target) = &node.target {
-            self.state.targets.insert(id, SymlinkTarget::new(target));
+            self.state.namespace.insert_target(id, SymlinkTarget::new(target));
         }
         node.attributes.iter().try_for_each(|value| self.set_attribute(id, value))
     }
@@ -272,16 +282,16 @@ impl Volume<'_> {
         if record.is_directory() {
             require(is_unplaced(id, &record) && !is_root(id), "a directory gets a second name")?;
             require(!self.is_at_or_below(place.directory, id), "a directory is moved into itself")?;
-            self.state.before_subtree_change(place.directory);
-            self.state.inodes.change(&id, |record| record.set_parent(place.directory));
+            self.state.quotas.before_subtree_change(hierarchy!(self.state), place.directory);
+            self.state.namespace.change_inode(&id, |record| record.set_parent(place.directory));
         }
         if is_new && self.view().previous(id).is_none() {
-            self.state.inodes.change(&id, |record| {
+            self.state.namespace.change_inode(&id, |record| {
                 record.set_class(parent.class());
                 record.set_retention(parent.retention());
             });
         }
-        if self.state.is_orphan(id) {
+        if self.state.namespace.is_orphan(id) {
             self.state.take_out_of_trash(id);
         }
         self.state.forget_orphan(id);
@@ -292,11 +302,12 @@ impl Volume<'_> {
     }
 
     fn is_at_or_below(&self, directory: InodeId, top: InodeId) -> bool {
-        if self.state.is_empty(top) {
+        if self.state.namespace.is_empty_directory(top) {
             return directory == top;
         }
-        let parent =
-            |at: &InodeId| self.state.recorded_parent(*at).filter(|parent| parent != at && !is_root(*at));
+        let parent = |at: &InodeId| {
+            self.state.namespace.recorded_parent(*at).filter(|parent| parent != at && !is_root(*at))
+        };
         std::iter::successors(Some(directory), parent).any(|at| at == top)
     }
 
@@ -309,8 +320,8 @@ impl Volume<'_> {
         self.state.remove_entry(key);
         self.state.add_to_delta(|| DeltaEdit::Unlinked(id, place.clone()));
         if is_directory {
-            self.state.before_subtree_change(place.directory);
-            self.state.inodes.change(&id, |record| record.set_parent(id));
+            self.state.quotas.before_subtree_change(hierarchy!(self.state), place.directory);
+            self.state.namespace.change_inode(&id, |record| record.set_parent(id));
         }
         self.count_links(NameChange::removed(place.directory, id).counted_in(), -1);
         Ok(())
@@ -318,12 +329,14 @@ impl Volume<'_> {
 
     /// No limit refuses a merge, so the links that an inode cannot count are in a record of their own.
     pub(super) fn count_links(&mut self, id: InodeId, gained: i32) {
-        let Some(before) = self.state.inodes.get(&id).map(|record| record.links) else { return };
+        let Some(before) = self.state.namespace.inodes().get(&id).map(|record| record.links) else { return };
         let surplus = self.state.surplus_links(id);
         let total = surplus.saturating_add(before.into()).saturating_add_signed(gained);
         let links = total.min(self.state.config.links_max + LINKS_MARGIN);
         if links != u32::from(before) {
-            self.state.inodes.change(&id, |record| record.add_links(links as i32 - i32::from(before)));
+            self.state
+                .namespace
+                .change_inode(&id, |record| record.add_links(links as i32 - i32::from(before)));
         }
         if total > links {
             self.set(Table::SurplusLinks, &[id.raw()], &(total - links));
@@ -334,7 +347,7 @@ impl Volume<'_> {
 
     /// Removes an inode that has no name and no extent.
     pub(super) fn remove_inode(&mut self, id: InodeId) {
-        let version = self.state.inodes.get(&id).map_or(0, Inode::version);
+        let version = self.state.namespace.inodes().get(&id).map_or(0, Inode::version);
         self.note_removed_version(version);
         self.remove(Table::Aliases, &[id.raw()]);
         self.state.forget_orphan(id);
@@ -351,15 +364,18 @@ impl State {
     /// The links or subdirectories that merges have added beyond an inode's own count.
     pub(crate) fn surplus_links(&self, id: InodeId) -> u32 {
         let Some(volume) = id.volume() else { return 0 };
-        let is_full =
-            self.inodes.get(&id).is_some_and(|record| u32::from(record.links) >= self.config.links_max);
+        let is_full = self
+            .namespace
+            .inodes()
+            .get(&id)
+            .is_some_and(|record| u32::from(record.links) >= self.config.links_max);
         if is_full { self.view(volume).get(Table::SurplusLinks, &[id.raw()]).unwrap_or(0) } else { 0 }
     }
 
     /// The directory that takes the calls for this one, because a merge has united them.
     pub fn alias_of(&self, directory: InodeId) -> Option<InodeId> {
         let view = self.view(directory.volume()?);
-        let is_alias = |id: InodeId| !is_root(id) && self.recorded_parent(id) == Some(id);
+        let is_alias = |id: InodeId| !is_root(id) && self.namespace.recorded_parent(id) == Some(id);
         if !is_alias(directory) {
             return None;
         }

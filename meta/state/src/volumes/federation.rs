@@ -3,7 +3,7 @@
 use super::records::PART_BYTES;
 use crate::command::Reply;
 use crate::store::field::keyed_records;
-use crate::{Field, State, StateTable, fields};
+use crate::{Field, Layout, State, StateTable, Volumes, fields};
 use bytes::Bytes;
 use mooseng_core::id::GroupId;
 use mooseng_core::time::WallTime;
@@ -32,9 +32,14 @@ impl DecodedFederation {
     }
 }
 
-impl State {
-    pub(crate) fn apply_federation(&mut self, time: WallTime, command: &FederationCommand) -> Reply {
-        if self.group() != GroupId::ROOT {
+impl Volumes {
+    pub(crate) fn apply_federation(
+        &mut self,
+        layout: &Layout,
+        time: WallTime,
+        command: &FederationCommand,
+    ) -> Reply {
+        if layout.group() != GroupId::ROOT {
             return Reply::Volume(Err(VolumeError::Refused("only group 1 keeps the federation".into())));
         }
         let mut federation = self.federation().cloned().unwrap_or_default();

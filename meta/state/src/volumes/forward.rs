@@ -78,7 +78,7 @@ impl State {
     /// The slices of the commits in all outboxes.
     pub(crate) fn forwarded_slices(&self) -> Vec<SliceInfo> {
         let mut all = Vec::new();
-        for volume in self.volumes() {
+        for volume in self.volumes.ids() {
             for (_, outgoing) in self.view(volume).scan::<Outgoing>(Table::Outbox, &[], 0) {
                 if let Ok(Op::Commit { slices, .. }) = decode_op(&outgoing.op) {
                     all.extend(slices);
@@ -163,8 +163,11 @@ impl Volume<'_> {
         ctx: &ApplyContext<'_>,
         op: &Op,
     ) -> Result<Outcome, Reply> {
-        let departure =
-            self.state.departure().and_then(|departure| self.state.pending_departure(departure.id));
+        let departure = self
+            .state
+            .moves
+            .departure(&self.state.layout)
+            .and_then(|departure| self.state.pending_departure(departure.id));
         if departure.is_some_and(|departure| departure.epochs.contains_key(&self.id.slot())) {
             return Err(Reply::HasToWait);
         }
@@ -204,7 +207,7 @@ impl Volume<'_> {
         if extents.len() > self.state.config.commit_extents_max as usize {
             return Err(Refusal::Invalid);
         }
-        let record = self.state.linked_inode(*inode)?;
+        let record = self.state.namespace.linked_inode(*inode)?;
         // The new home may have newer data than those that a client of the old one has buffered.
         if self.state.is_lease_deposed(*inode, terms.delegated_since) {
             return Err(Refusal::Conflict);
@@ -219,7 +222,7 @@ impl Volume<'_> {
     fn check_export(&self, ctx: &ApplyContext<'_>, op: &mut Op) -> Result<(), Refusal> {
         let Some(rule) = self.state.session_rule(ctx.session) else { return Ok(()) };
         if rule.squash != Squash::None && op.acl_kind() == Some(AclKind::Access) {
-            let record = op.inodes()[0].and_then(|inode| self.state.inodes.get(&inode));
+            let record = op.inodes()[0].and_then(|inode| self.state.namespace.inodes().get(&inode));
             if record.is_some_and(|record| !record.is_directory() && record.mode & (SET_UID | SET_GID) != 0) {
                 return Err(Refusal::NotPermitted);
             }
@@ -277,7 +280,7 @@ impl Volume<'_> {
             }
             Some(outcome) => outcome.map(|answer| self.adopt_answer(&ctx, &op, answer)),
         };
-        if self.state.shortage.is_none() {
+        if self.state.current.shortage.is_none() {
             self.remove(Table::Outbox, &[forwarded.request.session.0, forwarded.request.sequence]);
             self.unwatch_pages(ctx.session, &op);
         }
@@ -290,7 +293,7 @@ impl Volume<'_> {
         if let Op::SetAttr { inode, change } = op
             && let Some(time) = change.atime
         {
-            self.state.inodes.change(inode, |record| {
+            self.state.namespace.change_inode(inode, |record| {
                 record.atime = if let NewTime::At(time) = time { time } else { recorded.atime };
                 record.changed(record.ctime);
             });
@@ -383,10 +386,10 @@ impl Volume<'_> {
         };
         let (outcome, _) =
             self.execute_call(member, &Call { ctx, op: &op, forwarded: Some(forwarded), payload: &payload })?;
-        if self.state.shortage.take().is_some() {
+        if self.state.current.shortage.take().is_some() {
             return Err(VolumeError::Busy);
         }
-        for delta in self.state.deltas.iter_mut().flatten() {
+        for delta in self.state.current.deltas.iter_mut().flatten() {
             delta.session = None;
             delta.region = Some(region);
         }
@@ -422,7 +425,7 @@ impl Volume<'_> {
         if !is_valid || !op.inodes().into_iter().flatten().all(|inode| self.view().is_inside(inode)) {
             return Err(Refusal::Invalid);
         }
-        let has_ended = !super::is_foreign(session) && !self.state.has_session(session);
+        let has_ended = !super::is_foreign(session) && !self.state.sessions.contains(session);
         if has_ended || self.is_uninvolved(session) || self.is_on_removed_file(&op) {
             return Err(Refusal::Stale);
         }
@@ -490,6 +493,6 @@ impl State {
     /// The sequences of a session's requests in all outboxes.
     pub fn outbox_of(&self, session: SessionId) -> Vec<u64> {
         let of_volume = |volume| self.view(volume).scan::<Outgoing>(Table::Outbox, &[session.0], 0);
-        self.volumes().into_iter().flat_map(of_volume).map(|(sequence, _)| sequence).collect()
+        self.volumes.ids().into_iter().flat_map(of_volume).map(|(sequence, _)| sequence).collect()
     }
 }

@@ -276,7 +276,7 @@ impl Walk {
             self.cursors.push(Cursor::Data { space: Space::File(inode), offset: 0 });
         }
         if self.member.mode != Mode::Convergent {
-            for (session, lock) in view.state.locks.of_file(inode) {
+            for (session, lock) in view.state.locks.table().of_file(inode) {
                 let (region, session) = owner_of(self.member.region, session);
                 self.items.push_back(Item::Lock {
                     region,

@@ -74,9 +74,9 @@ impl Volume<'_> {
 
     pub(super) fn note_resync(&mut self) {
         self.report_rebuild();
-        let position = self.state.ownership(self.id.slot()).position(self.state.applied());
+        let position = self.state.layout.ownership(self.id.slot()).position(self.state.applied());
         self.set_number(Number::ResyncedAt, position);
-        let snapshot = self.state.snapshot_numbers(Some(self.id)).current;
+        let snapshot = self.state.undo.snapshot_numbers(Some(self.id)).current;
         self.set_number(Number::ResyncedSnapshot, snapshot.0.into());
     }
 
@@ -96,7 +96,7 @@ impl Volume<'_> {
             }
         }
         self.invalidate_handles();
-        self.state.lose_replies(self.id, |position| !source.has_position(position));
+        self.state.sessions.lose_replies(self.id, |position| !source.has_position(position));
         self.keep_old_copy(member, source);
         let purpose = self.begin_saving(member, source);
         self.set_number(Number::IsDataPartial, 1);
@@ -163,7 +163,7 @@ impl Volume<'_> {
     /// Each part but a value's first must follow a full one, or no removal would find it.
     pub(super) fn load_part(&mut self, key: PartKey, bytes: Bytes) -> Result<(), VolumeError> {
         let slot = self.id.slot();
-        let parts = &mut self.state.volume_parts;
+        let parts = &mut self.state.volumes.volume_parts;
         let is_full = |number: u32| {
             parts.get(&(slot, (key.0.clone(), number))).is_some_and(|part| part.0.len() == PART_BYTES)
         };

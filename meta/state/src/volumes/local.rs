@@ -13,7 +13,7 @@ use crate::apply::{ApplyContext, DataMode, execute};
 use crate::command::{Plan, Reply};
 use crate::sessions::{self, SessionRequest};
 use crate::transaction::footprint::Footprint;
-use crate::{COUNTER_MAX, SliceMark, State, data};
+use crate::{COUNTER_MAX, Payer, SliceMark, State, data};
 use mooseng_core::id::{IdKind, InodeId, VolumeId};
 use mooseng_core::namespace::{Answer, ContentChange, FileExtent, Op, Outcome, Refusal, Shape, Subject};
 use mooseng_meta_regions::Member;
@@ -51,8 +51,8 @@ pub(crate) fn mutate(
             Some(outgoing) => volume.answer(&mut member, ctx, &outgoing, plan)?,
             None => volume.route(&mut member, request, ctx, op, plan)?,
         };
-        if member.mode == Mode::Strong && state.shortage.is_none() {
-            state.record_shown(request.session, request.sequence, member.position);
+        if member.mode == Mode::Strong && state.current.shortage.is_none() {
+            state.sessions.record_shown(request.session, request.sequence, member.position);
         }
         let Ok(Answer::Attr(mut attr)) = outcome else { return Ok(outcome) };
         // The caller knows a united directory by the id that it has named.
@@ -133,8 +133,8 @@ impl Volume<'_> {
             && *inode == self.id.held_file()
         {
             for info in slices {
-                if self.state.live.contains(&info.slice) {
-                    self.state.mark(info.slice, SliceMark::Mixed { owner: None });
+                if self.state.data.live().contains(&info.slice) {
+                    self.state.data.mark(info.slice, SliceMark::Mixed { owner: None });
                 }
             }
         }
@@ -160,7 +160,7 @@ impl Volume<'_> {
             op.shape()
         {
             // All regions must keep the same ctime.
-            let time = self.state.inodes.get(&inode).map_or(ctx.time, |record| record.ctime);
+            let time = self.state.namespace.inodes().get(&inode).map_or(ctx.time, |record| record.ctime);
             return Ok(execute(self.state, &ApplyContext { time, ..*ctx }, op));
         }
         if self.copies_remote_bytes(op) {
@@ -239,7 +239,7 @@ impl Volume<'_> {
     ) -> Result<(Outcome, BTreeSet<InodeId>), VolumeError> {
         let observation = Observation::new(self.view(), call.op);
         let size_before = call.op.inodes()[0]
-            .and_then(|inode| self.state.inodes.get(&inode))
+            .and_then(|inode| self.state.namespace.inodes().get(&inode))
             .map_or(0, |record| record.size());
         let mut outcome = self.judge(member, call);
         let mut effects = Vec::new();
@@ -262,13 +262,13 @@ impl Volume<'_> {
             }
             effects = mooseng_meta_merge::describe(self, &context(member), &edits)?;
         }
-        if self.state.shortage.is_some() || (effects.is_empty() && call.forwarded.is_none()) {
+        if self.state.current.shortage.is_some() || (effects.is_empty() && call.forwarded.is_none()) {
             return Ok((outcome, BTreeSet::new()));
         }
         let origin = call.forwarded.map(|forwarded| origin_of(forwarded, &outcome));
         let altered = self.make_change(member, effects, origin)?;
         if let Ok(Answer::Attr(attr)) = &mut outcome
-            && let Some(record) = self.state.inodes.get(&attr.inode)
+            && let Some(record) = self.state.namespace.inodes().get(&attr.inode)
         {
             // A queued truncation has not reached its size yet.
             let size = attr.size;
@@ -293,7 +293,8 @@ impl Volume<'_> {
         let frees = subject == Subject::Removal || empties;
         let writes_data =
             matches!(subject, Subject::Contents(ContentChange::Write { .. } | ContentChange::Copy { .. }));
-        let is_full = !self.state.is_prepaid && !frees && view.is_full(member, writes_data);
+        let is_full =
+            self.state.current.payer != Payer::Credit && !frees && view.is_full(member, writes_data);
         if is_full || next.is_none_or(|next| next.counter() > COUNTER_MAX - SPARE_IDS) {
             return Err(Refusal::NoSpace);
         }
@@ -337,7 +338,7 @@ impl Volume<'_> {
         let slices = if let Op::Commit { slices, .. } = call.op { slices.as_slice() } else { &[] };
         slices.iter().for_each(|info| self.state.make_live(info));
         let held = payload.into_iter().try_for_each(|extent| self.put(Space::Written(version), extent));
-        slices.iter().for_each(|info| self.state.release(info.slice));
+        slices.iter().for_each(|info| self.state.data.release(&self.state.backups, info.slice));
         held?;
         let steps = self.begin_write(file, version, size_before)?;
         self.steps.extend(steps);
@@ -356,7 +357,7 @@ impl State {
         mut altered: BTreeSet<InodeId>,
         recalled: &BTreeSet<InodeId>,
     ) -> Result<(), Reply> {
-        altered.retain(|inode| !recalled.contains(inode) && self.inodes.contains(inode));
+        altered.retain(|inode| !recalled.contains(inode) && self.namespace.inodes().contains(inode));
         if altered.is_empty() { Ok(()) } else { Err(Reply::Recall(altered)) }
     }
 }

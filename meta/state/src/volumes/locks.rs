@@ -100,34 +100,36 @@ impl Volume<'_> {
             return Ok(());
         }
         // The home releases the locks of its own ended sessions before it logs that.
-        let others = lock.into_iter().flat_map(|lock| self.state.conflicting_locks(inode, session, lock));
+        let others =
+            lock.into_iter().flat_map(|lock| self.state.locks.conflicting_locks(inode, session, lock));
         let others = Vec::from_iter(others);
         for (other, lock) in others {
-            let change = self.state.lock_change(inode, other, lock.owner, (lock.held.range, None));
-            self.state.change_locks(inode, other, lock.owner, &change);
+            let change = self.state.locks.lock_change(inode, other, lock.owner, (lock.held.range, None));
+            self.state.locks.change(inode, other, lock.owner, &change);
         }
         if region != self.region || self.track_session(session) {
-            let change = self.state.lock_change(inode, session, owner, (range, lock.map(|lock| lock.held)));
-            self.state.change_locks(inode, session, owner, &change);
+            let change =
+                self.state.locks.lock_change(inode, session, owner, (range, lock.map(|lock| lock.held)));
+            self.state.locks.change(inode, session, owner, &change);
         }
         Ok(())
     }
 
     /// Is this an open session that has neither locked nor forwarded anything? No other region may get it fenced.
     pub(super) fn is_uninvolved(&self, session: SessionId) -> bool {
-        self.state.has_session(session) && !self.view().has(Table::Sessions, &[session.0])
+        self.state.sessions.contains(session) && !self.view().has(Table::Sessions, &[session.0])
     }
 
     /// Makes sure that the home learns of the end of an own session. Returns whether it is still open.
     pub(super) fn track_session(&mut self, session: SessionId) -> bool {
-        let is_open = self.state.has_session(session);
+        let is_open = self.state.sessions.contains(session);
         self.set(if is_open { Table::Sessions } else { Table::Closed }, &[session.0], &());
         is_open
     }
 
     fn lock_keys(&self) -> Vec<LockKey> {
         let slots = SlotSet::from([self.id.slot()]);
-        self.state.locks.table().iter_in(&slots).map(|(key, _)| *key).collect()
+        self.state.locks.table().table().iter_in(&slots).map(|(key, _)| *key).collect()
     }
 
     /// The sessions of a region that hold locks, by their ids there.
@@ -144,7 +146,7 @@ impl Volume<'_> {
 
     /// A removed file is regional, so no other region would ever unlock it.
     pub(super) fn release_foreign_locks(&mut self, file: InodeId) {
-        let keys = self.state.locks.table().iter_from(&LockKey::first(file)).map(|(key, _)| *key);
+        let keys = self.state.locks.table().table().iter_from(&LockKey::first(file)).map(|(key, _)| *key);
         let keys = Vec::from_iter(keys.take_while(|key| key.inode == file));
         keys.iter().filter(|key| is_foreign(key.session)).for_each(|key| self.state.locks.remove(key));
     }
@@ -194,7 +196,7 @@ impl Volume<'_> {
 
     pub(super) fn fence(&mut self, session: SessionId) {
         if self.track_session(session) {
-            let epoch = self.state.ownership(self.id.slot()).position(self.state.applied());
+            let epoch = self.state.layout.ownership(self.id.slot()).position(self.state.applied());
             self.set(Table::LockEpochs, &[session.0], &epoch);
         }
     }
@@ -203,7 +205,7 @@ impl Volume<'_> {
 impl State {
     /// The volumes in which a session has ever lost locks, with its lock epochs there.
     pub fn lock_epochs(&self, session: SessionId) -> Vec<(VolumeId, u64)> {
-        self.lock_epochs_in(self.volumes(), session)
+        self.lock_epochs_in(self.volumes.ids(), session)
     }
 
     /// Has any open session lost locks in the volume?
@@ -225,7 +227,7 @@ impl State {
     pub(crate) fn end_in_volumes(&mut self, session: SessionId) {
         let key = [session.0];
         let time = self.time();
-        for id in self.volumes() {
+        for id in self.volumes.ids() {
             if self.view(id).has(Table::Sessions, &key)
                 && let Some(member) = self.volume_member(id)
             {

@@ -132,7 +132,9 @@ impl Volume<'_> {
 
     /// The last delta is that of this change. It may answer a request of this region.
     fn report_maker(&mut self, member: &Member, change: &Change) {
-        let Some(delta) = self.state.deltas.as_mut().and_then(|deltas| deltas.last_mut()) else { return };
+        let Some(delta) = self.state.current.deltas.as_mut().and_then(|deltas| deltas.last_mut()) else {
+            return;
+        };
         match change.origin.as_ref().map(|origin| origin.request) {
             Some(request) if request.region == self.region => delta.session = Some(request.session),
             Some(request) => delta.region = Some(request.region),

@@ -62,7 +62,8 @@ pub(crate) use orphans::before_collection;
 pub(crate) use query::query;
 pub(crate) use records::RecordPart;
 
-use crate::State;
+use crate::store::subject::subject;
+use crate::{BySlot, State, StateTable};
 use mooseng_core::id::{InodeId, RegionId, VolumeId};
 use mooseng_core::limit;
 use mooseng_core::time::WallTime;
@@ -71,6 +72,21 @@ use mooseng_volume::{Change, Federation, MemberStatus, Mode, Phase, Records, Vol
 use queue::Step;
 use records::Number;
 use std::collections::VecDeque;
+
+subject! {
+    /// The volumes, and the federation of regions that share them.
+    pub struct Volumes {
+        slot_tables {
+            volume_parts: BySlot<StateTable<RecordPart>> => pub(crate) volume_parts,
+        }
+        tables {
+            federation_parts: StateTable<FederationPart>,
+        }
+        indexes {
+            federation: DecodedFederation,
+        }
+    }
+}
 
 /// Max extents and steps that one log entry handles.
 const VOLUME_WORK_MAX: usize = 4_096;
@@ -168,23 +184,25 @@ fn stop(member: &mut Member, error: &VolumeError) {
     }
 }
 
-impl State {
-    fn view(&self, id: VolumeId) -> View<'_> {
-        View { state: self, id }
-    }
-
+impl Volumes {
     /// Only the root group has it, from the first gateway on.
     pub fn federation(&self) -> Option<&Federation> {
         self.federation.0.as_deref()
     }
 
-    pub fn has_volumes(&self) -> bool {
+    pub fn has_any(&self) -> bool {
         !self.volume_parts.is_empty()
     }
 
     /// The volumes of which this group has a member.
-    pub fn volumes(&self) -> Vec<VolumeId> {
+    pub fn ids(&self) -> Vec<VolumeId> {
         self.volume_parts.partitions().filter_map(|(slot, _)| slot.volume()).collect()
+    }
+}
+
+impl State {
+    fn view(&self, id: VolumeId) -> View<'_> {
+        View { state: self, id }
     }
 
     pub fn volume_member(&self, volume: VolumeId) -> Option<Member> {
@@ -192,7 +210,7 @@ impl State {
     }
 
     pub fn volume_memory(&self, volume: VolumeId) -> u64 {
-        self.slot_summary(volume.slot()).bytes as u64
+        self.slot_summary(Some(volume.slot())).bytes as u64
     }
 
     pub fn volume_records(&self, volume: VolumeId) -> impl Records + '_ {
@@ -222,7 +240,7 @@ impl State {
 
     /// The changes that the last command has made or merged.
     pub fn last_changes(&self) -> &[(VolumeId, Change)] {
-        self.last_changes.as_deref().map(Vec::as_slice).unwrap_or_default()
+        self.current.changes.as_deref().map(Vec::as_slice).unwrap_or_default()
     }
 
     /// Did a lease on the inode begin, at this position, before its region last stopped making changes?

@@ -14,7 +14,7 @@ impl<'a> View<'a> {
         self,
         after: Option<InodeId>,
     ) -> impl Iterator<Item = (InodeId, &'a Inode)> + use<'a> {
-        let table = self.state.inodes.partition(self.id.slot());
+        let table = self.state.namespace.inodes().partition(self.id.slot());
         let inodes = table.into_iter().flat_map(move |table| table.iter_starting(after.as_ref()));
         inodes
             .map(|(id, record)| (*id, record))
@@ -24,7 +24,7 @@ impl<'a> View<'a> {
     pub(super) fn inode(self, id: InodeId) -> Result<&'a Inode, VolumeError> {
         require(self.is_inside(id), "an inode outside the volume")?;
         // The trash is regional, so the rules must not see it.
-        let record = self.state.inodes.get(&id).filter(|record| !record.is_hidden());
+        let record = self.state.namespace.inodes().get(&id).filter(|record| !record.is_hidden());
         record.ok_or_else(|| malformed("an inode does not exist"))
     }
 
@@ -35,14 +35,15 @@ impl<'a> View<'a> {
 
     /// The first entry of a directory after a cookie, with its own cookie.
     pub(super) fn entry_after(self, directory: InodeId, cookie: u64) -> Option<(u64, Place, InodeId)> {
-        let (cookie, entry) = self.state.entries_after(directory, cookie).next()?;
+        let (cookie, entry) = self.state.namespace.entries_after(directory, cookie).next()?;
         Some((cookie, Place { directory, name: Name::new(entry.name().to_vec()).ok()? }, entry.inode()))
     }
 
     /// All attributes but the extended ones, always in the same order.
     pub(super) fn basic_attributes(self, id: InodeId, record: &Inode) -> Vec<Attribute> {
-        let [access_acl, default_acl] = AclKind::ALL
-            .map(|kind| self.state.acl(id, record, kind).map(|acl| acl.encode()).unwrap_or_default());
+        let [access_acl, default_acl] = AclKind::ALL.map(|kind| {
+            self.state.namespace.acl(id, record, kind).map(|acl| acl.encode()).unwrap_or_default()
+        });
         let mut attributes = vec![
             Attribute::Permissions {
                 uid: record.uid,
@@ -56,14 +57,18 @@ impl<'a> View<'a> {
             Attribute::Ctime(record.ctime),
         ];
         if record.is_directory() {
-            attributes.push(Attribute::Quota(self.state.quota(id).unwrap_or_default().limits));
+            attributes.push(Attribute::Quota(self.state.quotas.get(id).unwrap_or_default().limits));
         }
         attributes
     }
 
     pub(super) fn xattr(self, id: InodeId, name: XattrName) -> Attribute {
-        let value =
-            self.state.xattrs.get(&XattrKey::new(id, &name)).map(|xattr| Bytes::copy_from_slice(&xattr.0));
+        let value = self
+            .state
+            .namespace
+            .xattrs()
+            .get(&XattrKey::new(id, &name))
+            .map(|xattr| Bytes::copy_from_slice(&xattr.0));
         Attribute::Xattr { name, value }
     }
 
@@ -74,9 +79,13 @@ impl<'a> View<'a> {
             return Some(original.node);
         }
         let mut attributes = self.basic_attributes(id, record);
-        let names = self.state.xattrs_of(id).filter_map(|(key, _)| XattrName::new(key.name().to_vec()).ok());
+        let names = self
+            .state
+            .namespace
+            .xattrs_of(id)
+            .filter_map(|(key, _)| XattrName::new(key.name().to_vec()).ok());
         attributes.extend(names.map(|name| self.xattr(id, name)));
-        let target = self.state.targets.get(&id).and_then(|target| target.target().ok());
+        let target = self.state.namespace.targets().get(&id).and_then(|target| target.target().ok());
         Some(Node { kind: record.kind, rdev: record.attr(id).rdev, target, attributes })
     }
 }
@@ -93,7 +102,7 @@ impl Volume<'_> {
                 require(access.is_none() || record.kind != FileKind::Symlink, "an ACL of a symbolic link")?;
                 require(default.is_none() || record.is_directory(), "a default ACL of a file")?;
                 for (kind, acl) in AclKind::ALL.into_iter().zip([access, default]) {
-                    record.acls = self.state.store_acl(id, kind, acl);
+                    record.acls = self.state.namespace.store_acl(id, kind, acl);
                 }
                 record.uid = *uid;
                 record.gid = *gid;
@@ -107,17 +116,19 @@ impl Volume<'_> {
                     limits.is_valid() && (record.is_directory() || limits.is_unlimited()),
                     "an invalid quota",
                 )?;
-                self.state.set_quota(id, *limits);
+                self.state.quotas.set(&self.state.layout, &self.state.scalars, id, *limits);
             }
-            Attribute::Xattr { name, value: None } => _ = self.state.xattrs.remove(&XattrKey::new(id, name)),
+            Attribute::Xattr { name, value: None } => {
+                self.state.namespace.remove_xattr(&XattrKey::new(id, name))
+            }
             Attribute::Xattr { name, value: Some(value) } => {
                 let is_valid = name.acl_kind().is_none() && value.len() <= XATTR_VALUE_BYTES_MAX;
                 require(is_valid, "an invalid extended attribute")?;
-                self.state.xattrs.insert(XattrKey::new(id, name), Xattr(value[..].into()));
+                self.state.namespace.insert_xattr(XattrKey::new(id, name), Xattr(value[..].into()));
                 record.mark_xattrs();
             }
         }
-        self.state.inodes.insert(id, record);
+        self.state.namespace.insert_inode(id, record);
         if let Attribute::Xattr { .. } = value {
             self.state.charge_xattrs(id);
         }
@@ -125,9 +136,9 @@ impl Volume<'_> {
     }
 
     pub(super) fn remove_xattrs(&mut self, id: InodeId) {
-        let keys = Vec::from_iter(self.state.xattrs_of(id).map(|(key, _)| key.clone()));
+        let keys = Vec::from_iter(self.state.namespace.xattrs_of(id).map(|(key, _)| key.clone()));
         for key in keys {
-            self.state.xattrs.remove(&key);
+            self.state.namespace.remove_xattr(&key);
         }
         self.state.charge_xattrs(id);
     }
@@ -137,7 +148,7 @@ impl Volume<'_> {
         let next = self.state.next_id(self.region.get(), IdKind::File, self.id.slot());
         let is_own = id.region() == self.region.get() && self.view().is_inside(id);
         if is_own && next.is_some_and(|next| next.counter() <= id.counter()) {
-            self.state.reserve_id(id);
+            self.state.namespace.reserve_id(id);
         }
     }
 }
@@ -151,7 +162,7 @@ impl VolumeStore for Volume<'_> {
         if !self.view().is_inside(directory) {
             return Vec::new();
         }
-        let entries = self.state.entries_after(directory, 0).take(limit);
+        let entries = self.state.namespace.entries_after(directory, 0).take(limit);
         entries
             .filter_map(|(_, entry)| Some((Name::new(entry.name().to_vec()).ok()?, entry.inode())))
             .collect()
@@ -163,7 +174,7 @@ impl VolumeStore for Volume<'_> {
 
     fn allocate(&mut self) -> Option<InodeId> {
         let id = self.state.next_id(self.region.get(), IdKind::File, self.id.slot())?;
-        self.state.reserve_id(id);
+        self.state.namespace.reserve_id(id);
         Some(id)
     }
 }

@@ -143,7 +143,7 @@ impl Volume<'_> {
             match item {
                 Item::Part { key, bytes } => self.load_part(key, bytes)?,
                 Item::Edits(mut edits) => {
-                    let inodes = &self.state.inodes;
+                    let inodes = self.state.namespace.inodes();
                     edits.retain(
                         |edit| !matches!(edit, TreeEdit::Create { inode, .. } if inodes.contains(inode)),
                     );

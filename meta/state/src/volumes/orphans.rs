@@ -105,7 +105,7 @@ impl Volume<'_> {
     /// Keeps a removed file for the members that have not merged its removal. A cache or a resync may still read it.
     pub(super) fn pin(&mut self, file: InodeId, change: ChangeId) {
         if !self.view().has(Table::Pins, &[file.raw()]) {
-            let bytes = self.state.inodes.get(&file).map_or(0, Inode::covered);
+            let bytes = self.state.namespace.inodes().get(&file).map_or(0, Inode::covered);
             self.set(Table::Pins, &[file.raw()], &(change, bytes));
             self.change_number(Number::HeldBytes, |held| held.saturating_add(bytes));
             self.change_number(Number::RemovedBytes, |removed| removed.saturating_add(bytes));
@@ -135,7 +135,7 @@ impl Volume<'_> {
 /// Handles an orphan that no client has open. Returns whether it may be deleted now.
 pub(crate) fn before_collection(state: &mut State, file: InodeId) -> bool {
     let Some(mut member) = file.volume().and_then(|volume| state.volume_member(volume)) else { return true };
-    if !state.is_orphan(file) || state.view(member.volume.id).is_pinned(&member, file) {
+    if !state.namespace.is_orphan(file) || state.view(member.volume.id).is_pinned(&member, file) {
         return false;
     }
     if state.is_hidden(file) {
@@ -143,7 +143,7 @@ pub(crate) fn before_collection(state: &mut State, file: InodeId) -> bool {
     }
     // No region offers the bytes that it lacks any more. The next command deletes it, after saving for snapshots.
     let view = state.view(member.volume.id);
-    if state.is_trashed(file) && view.has(Table::Unfilled, &view.unfilled_key(Space::File(file))) {
+    if state.trash.is_trashed(file) && view.has(Table::Unfilled, &view.unfilled_key(Space::File(file))) {
         state.take_out_of_trash(file);
         return false;
     }
@@ -167,7 +167,7 @@ pub(crate) fn before_collection(state: &mut State, file: InodeId) -> bool {
 
 impl State {
     pub fn orphans_count(&self, volume: VolumeId) -> usize {
-        self.orphans.summary_of(volume.slot()).records
+        self.namespace.orphans().summary_of(volume.slot()).records
     }
 
     /// Would `Collect` leave this orphan as it is?

@@ -79,7 +79,7 @@ impl View<'_> {
                 let totals = self.state.totals(self.id.root());
                 status.size = Some(TreeSize {
                     names: totals.files.saturating_add(totals.directories),
-                    bytes: self.state.inodes.weight_of(self.id.slot()),
+                    bytes: self.state.namespace.inodes().weight_of(self.id.slot()),
                     removed_bytes: self.number(Number::RemovedBytes),
                     snapshot_bytes: self.removed_bytes_in_snapshots(),
                 });
@@ -132,7 +132,7 @@ impl View<'_> {
         let is_readable = |info: &SliceInfo| {
             info.is_inline() || info.parts.iter().flatten().count() >= usize::from(info.class.data())
         };
-        map_page(extents, end, |extent| match self.state.resolve_slice(extent.slice) {
+        map_page(extents, end, |extent| match self.state.data.resolve_slice(extent.slice) {
             Some(info) if is_readable(&info) => Ok(info),
             Some(_) if !self.state.is_remote(extent.slice) => {
                 Err(VolumeError::Lost(ByteRange { offset: extent.offset, length: extent.length.into() }))
@@ -148,7 +148,7 @@ impl View<'_> {
 
     /// The order of entries is regional, so their hashes are summed.
     fn digest(self, inode: InodeId, record: &Inode) -> InodeDigest {
-        let entries = self.state.entries_after(inode, 0);
+        let entries = self.state.namespace.entries_after(inode, 0);
         let entries =
             entries.map(|(_, entry)| hash_of(&(Bytes::copy_from_slice(entry.name()), entry.inode())));
         let hash = entries.fold(hash_of(&self.node(inode)), u128::wrapping_add);
@@ -190,13 +190,14 @@ impl View<'_> {
         if is_root(directory) || !self.is_inside(directory) {
             return None;
         }
-        let parent = self.state.recorded_parent(directory)?;
+        let parent = self.state.namespace.recorded_parent(directory)?;
         let place =
             mooseng_meta_merge::place(&self, directory).filter(|place| self.lookup(place) == Some(directory));
         if let Some(place) = place {
             return Some((parent, place.name.into_bytes()));
         }
-        let (_, entry) = self.state.entries_after(parent, 0).find(|(_, entry)| entry.inode() == directory)?;
+        let (_, entry) =
+            self.state.namespace.entries_after(parent, 0).find(|(_, entry)| entry.inode() == directory)?;
         Some((parent, Bytes::copy_from_slice(entry.name())))
     }
 }

@@ -149,7 +149,7 @@ impl<'a> View<'a> {
     /// The first stored part from `key` on.
     pub(super) fn part_from(self, key: PartKey) -> Option<(&'a PartKey, &'a Bytes)> {
         let slot = self.id.slot();
-        let ((_, found), part) = self.state.volume_parts.partition(slot)?.first_from(&(slot, key))?;
+        let ((_, found), part) = self.state.volumes.volume_parts.partition(slot)?.first_from(&(slot, key))?;
         Some((found, &part.0))
     }
 
@@ -157,7 +157,7 @@ impl<'a> View<'a> {
         if first.len() < PART_BYTES {
             return first.clone();
         }
-        let part = |number| self.state.volume_parts.get(&(self.id.slot(), (key.clone(), number)));
+        let part = |number| self.state.volumes.volume_parts.get(&(self.id.slot(), (key.clone(), number)));
         Vec::from_iter((0..u32::MAX).map_while(part).map(|part| &part.0[..])).concat().into()
     }
 
@@ -226,7 +226,7 @@ impl Volume<'_> {
     pub(super) fn remove_first(&mut self, start: &[u8], end: &[u8]) -> bool {
         let first = self.view().part_from((RecordKey::new(start), 0)).map(|(key, _)| key.clone());
         let Some(key) = first.filter(|(key, _)| *key < RecordKey::new(end)) else { return false };
-        self.state.volume_parts.remove(&(self.id.slot(), key)).is_some()
+        self.state.volumes.volume_parts.remove(&(self.id.slot(), key)).is_some()
     }
 
     pub(super) fn change_number(&mut self, number: Number, change: impl FnOnce(u64) -> u64) -> u64 {
@@ -243,7 +243,7 @@ impl Volume<'_> {
 impl Records for View<'_> {
     fn record(&self, key: &[u8]) -> Option<Bytes> {
         let key = (self.id.slot(), (RecordKey::new(key), 0));
-        let first = self.state.volume_parts.get(&key)?;
+        let first = self.state.volumes.volume_parts.get(&key)?;
         Some(self.value(&key.1.0, &first.0))
     }
 
@@ -271,8 +271,8 @@ impl RecordsMut for Volume<'_> {
             let key = (self.id.slot(), (key.clone(), number));
             // A copy has no spare capacity, and keeps no log entry in memory.
             let before = match rest.map(|rest| Bytes::copy_from_slice(&rest[..rest.len().min(PART_BYTES)])) {
-                Some(part) => self.state.volume_parts.insert(key, RecordPart(part)),
-                None => self.state.volume_parts.remove(&key),
+                Some(part) => self.state.volumes.volume_parts.insert(key, RecordPart(part)),
+                None => self.state.volumes.volume_parts.remove(&key),
             };
             rest = rest.and_then(|rest| rest.get(PART_BYTES..));
             if rest.is_none() && before.is_none_or(|part| part.0.len() < PART_BYTES) {

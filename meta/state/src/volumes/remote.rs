@@ -101,7 +101,7 @@ impl Volume<'_> {
     /// Returns the remote slice with a reference that the caller must release.
     fn reference_remote_slice(&mut self) -> Result<SliceId, VolumeError> {
         if let Some(slice) = self.view().remote_slice() {
-            self.state.count_extent(self.id.held_file(), slice);
+            self.state.data.count_extent(self.id.held_file(), slice);
             return Ok(slice);
         }
         let slice = self.allocate_slice()?;
@@ -113,9 +113,12 @@ impl Volume<'_> {
     }
 
     pub(super) fn allocate_slice(&mut self) -> Result<SliceId, VolumeError> {
-        let slice =
-            self.state.next_slices(0, self.id.slot(), 1).ok_or_else(|| malformed("no slice id is left"))?;
-        self.state.slice_counters.insert(self.id.slot().get(), SliceCounter(slice.counter() + 1));
+        let slice = self
+            .state
+            .data
+            .next_slices(&self.state.backups, &self.state.layout, 0, self.id.slot(), 1)
+            .ok_or_else(|| malformed("no slice id is left"))?;
+        self.state.data.reserve_id(slice);
         Ok(slice)
     }
 
@@ -135,7 +138,7 @@ impl Volume<'_> {
             let length = (end - offset).min(SLICE_BYTES_MAX.into()) as u32;
             apply(self, FileExtent { offset, length, slice, slice_offset: 0 })
         });
-        self.state.release(slice);
+        self.state.data.release(&self.state.backups, slice);
         result
     }
 
@@ -263,7 +266,7 @@ impl Volume<'_> {
         let stored = SliceInfo::stored(slice, format.redundancy, range.length as u32, parts);
         self.state.make_live(&SliceInfo { format, ..stored });
         let result = self.fill(source, &lost);
-        self.state.release(slice);
+        self.state.data.release(&self.state.backups, slice);
         result
     }
 
@@ -285,7 +288,7 @@ impl Volume<'_> {
             let view = self.view();
             let is_stable =
                 !has_history(&view, file) && !view.has(Table::Versions, &[version(&view, file).raw()]);
-            if is_stable && view.size_of(file).is_ok() && !self.state.is_orphan(file) {
+            if is_stable && view.size_of(file).is_ok() && !self.state.namespace.is_orphan(file) {
                 self.steps.push_back(Step::Evict { file, offset: 0 });
             }
         }
@@ -302,7 +305,7 @@ impl Volume<'_> {
 
 impl State {
     pub fn is_remote(&self, slice: SliceId) -> bool {
-        slice.slot().volume().is_some() && self.live.get(&slice).is_some_and(Live::is_remote)
+        slice.slot().volume().is_some() && self.data.live().get(&slice).is_some_and(Live::is_remote)
     }
 
     pub fn first_remote_byte(&self, file: InodeId) -> Option<u64> {
@@ -319,7 +322,7 @@ impl State {
     }
 
     pub fn remote_slices_count(&self) -> usize {
-        self.volumes().into_iter().filter(|volume| self.view(*volume).remote_slice().is_some()).count()
+        self.volumes.ids().into_iter().filter(|volume| self.view(*volume).remote_slice().is_some()).count()
     }
 
     /// The first ranges of a file from `offset` on that are remote, or in one of the `lost` slices.
@@ -349,6 +352,6 @@ impl State {
 
     /// The bytes of the volume that this region stores.
     pub fn cached_bytes(&self, volume: VolumeId) -> u64 {
-        self.usage.of(volume.slot(), &()).live()
+        self.data.usage_table().of(volume.slot(), &()).live()
     }
 }

@@ -60,7 +60,7 @@ impl Volume<'_> {
         };
         let (outcome, altered) =
             self.execute_call(member, &Call { ctx, op, forwarded: None, payload: &[] })?;
-        if self.state.shortage.take().is_some() {
+        if self.state.current.shortage.take().is_some() {
             return Err(VolumeError::Busy);
         }
         outcome.map_err(explain)?;

@@ -20,14 +20,14 @@ const SAMPLED_FILES_MAX: usize = 128;
 impl View<'_> {
     /// Estimates the part of [`Number::RemovedBytes`] that no merge can free.
     pub(super) fn removed_bytes_in_snapshots(self) -> u64 {
-        if !self.state.has_undo_records(self.id.slot()) {
+        if !self.state.undo.has_records(self.id.slot()) {
             return 0;
         }
         let mut sampled = 0;
         let mut kept = 0;
         for (file, (_, bytes)) in self.scan::<(ChangeId, u64)>(Table::Pins, &[], 0).take(SAMPLED_FILES_MAX) {
             sampled += u128::from(bytes);
-            if InodeId::from_raw(file).is_some_and(|file| self.state.has_past(file)) {
+            if InodeId::from_raw(file).is_some_and(|file| self.state.undo.has_past(file)) {
                 kept += u128::from(bytes);
             }
         }

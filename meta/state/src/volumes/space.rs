@@ -167,7 +167,7 @@ impl<'a> View<'a> {
     }
 
     pub(super) fn size_of(self, file: InodeId) -> Result<u64, VolumeError> {
-        match self.state.inodes.get(&file) {
+        match self.state.namespace.inodes().get(&file) {
             Some(record) if record.kind == FileKind::Regular && self.is_inside(file) => Ok(record.size()),
             _ => Err(malformed("data for an inode that is no regular file of the volume")),
         }
@@ -197,10 +197,10 @@ impl Volume<'_> {
 
     fn hold(&mut self, space: Space, extent: FileExtent) -> Result<(), VolumeError> {
         let file = self.id.held_file();
-        let position = self.state.inodes.get(&file).map_or(SIZE_MAX, Inode::size);
+        let position = self.state.namespace.inodes().get(&file).map_or(SIZE_MAX, Inode::size);
         let held = FileExtent { offset: position, ..extent };
         require(held.end() <= SIZE_MAX, "more data than the held file can address")?;
-        self.state.inodes.change(&file, |record| record.set_size(held.end()));
+        self.state.namespace.change_inode(&file, |record| record.set_size(held.end()));
         self.overwrite(file, held);
         let mut run = Run { space, start: extent.offset, end: extent.end(), position };
         let before = self.view().get::<Run>(Table::Runs, &space.run_key(run.start));
@@ -234,8 +234,8 @@ impl Volume<'_> {
             self.state.insert_extent(file, &part);
         }
         self.state
-            .inodes
-            .change(&file, |record| record.set_covered(record.covered() + u64::from(extent.length)));
+            .namespace
+            .change_inode(&file, |record| record.set_covered(record.covered() + u64::from(extent.length)));
     }
 
     /// Saves nothing for snapshots: a step has done that before, and a repair keeps the bytes.
@@ -243,8 +243,8 @@ impl Volume<'_> {
         let cleared = data::clear_unsaved(self.state, file, range.start, range.end);
         if cleared > 0 {
             self.state
-                .inodes
-                .change(&file, |record| record.set_covered(record.covered().saturating_sub(cleared)));
+                .namespace
+                .change_inode(&file, |record| record.set_covered(record.covered().saturating_sub(cleared)));
         }
     }
 
@@ -267,8 +267,8 @@ impl Volume<'_> {
         if let Space::Replaced(_) = space {
             self.change_number(Number::HeldBytes, |bytes| bytes.saturating_sub(run.end - run.start));
         }
-        if self.state.inodes.get(&file).is_some_and(|record| record.covered() == 0) {
-            self.state.inodes.change(&file, |record| record.set_size(0));
+        if self.state.namespace.inodes().get(&file).is_some_and(|record| record.covered() == 0) {
+            self.state.namespace.change_inode(&file, |record| record.set_size(0));
         }
         self.view().has(Table::Runs, &space.key())
     }

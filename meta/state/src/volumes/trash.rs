@@ -65,13 +65,22 @@ impl Volume<'_> {
             && let Some(expiry) = self.state.trash_name(directory, name)
         {
             probe!("a merge fills the trash");
-            self.state.trash_inode(inode, directory, expiry, self.time);
+            self.state.trash.trash_inode(
+                &self.state.data,
+                &self.state.namespace,
+                inode,
+                directory,
+                expiry,
+                self.time,
+            );
         }
     }
 
     /// No path leads to `source` any more, so its trash moves.
     pub(super) fn unite_trash(&mut self, source: InodeId, target: InodeId) {
-        let Ok(expiry) = self.state.directory(source).map(|record| record.trash_expiry()) else { return };
+        let Ok(expiry) = self.state.namespace.directory(source).map(|record| record.trash_expiry()) else {
+            return;
+        };
         let is_valid =
             source != target && self.view().inode(target).is_ok_and(|record| record.is_directory());
         if is_valid && !self.state.has_empty_trash(source) && plant!("union-leaves-trash-behind", true, false)
@@ -87,7 +96,7 @@ impl Volume<'_> {
         if !self.view().is_inside(id) || self.view().inode(id).is_ok() {
             return None;
         }
-        let hidden = self.state.inodes.get(&id).cloned();
+        let hidden = self.state.namespace.inodes().get(&id).cloned();
         if let Some(hidden) = &hidden {
             // Only a forged change gives a file with data another kind. Its id stays in use.
             if hidden.covered() > 0 && kind != FileKind::Regular {

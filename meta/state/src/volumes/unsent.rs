@@ -271,7 +271,7 @@ impl Volume<'_> {
         let class = self.view().class_of(file);
         self.state.make_live(&SliceInfo::inline(slice, class, inline));
         let result = self.put(Space::File(file), FileExtent { offset: 0, length, slice, slice_offset: 0 });
-        self.state.release(slice);
+        self.state.data.release(&self.state.backups, slice);
         result
     }
 }

@@ -258,7 +258,7 @@ impl BackupRun<'_, '_> {
         let plan = self.cluster.plan;
         let states = self.cluster.servers.copies(&mut self.cluster.sim);
         let slices =
-            states.iter().map(|(.., state)| state.slices_from(None).count() as u32).max().unwrap_or(0);
+            states.iter().map(|(.., state)| state.data.slices_from(None).count() as u32).max().unwrap_or(0);
         let data = &plan.knobs.data;
         let pages = slices.div_ceil(data.checked_slices_max.min(data.inventory_parts_max));
         Duration::from_millis(data.maintenance_pause_ms) * pages * plan.topology.chunk_servers
@@ -308,7 +308,7 @@ impl BackupRun<'_, '_> {
             check(&state).map_err(|what| ("state", what))?;
             Ok(state)
         };
-        state(GroupId::ROOT)?.ready_groups().map(state).collect()
+        state(GroupId::ROOT)?.layout.ready_groups().map(state).collect()
     }
 
     /// Changes files for a while, and gives the leader time to delete what it does not hold.
@@ -323,11 +323,11 @@ impl BackupRun<'_, '_> {
     fn check_held(&mut self) -> Result<(), Failure> {
         let needs = |backup: &State, slice| {
             matches!(backup.slice_state(slice), SliceState::Live | SliceState::Pending(_))
-                && !backup.is_held(slice)
+                && !backup.data.is_held(slice)
         };
         self.eventually(|run| {
             let states = run.states()?;
-            if let Some(index) = states[0].running_backup() {
+            if let Some(index) = states[0].backups.running() {
                 return Err(("held", format!("the abandoned backup at index {index} still runs")));
             }
             let mut backups =
@@ -421,7 +421,7 @@ impl BackupRun<'_, '_> {
 
     /// A chunk server obeys the old group until it has heard from the new one.
     fn check_followed(&mut self) -> Result<(), Failure> {
-        let current = self.states()?[0].generation();
+        let current = self.states()?[0].backups.generation();
         let sim = &mut self.cluster.sim;
         for name in self.cluster.chunk_servers.in_service() {
             let Some(node) = sim.node(&name).filter(|node| sim.is_up(*node)) else { continue };

@@ -43,8 +43,11 @@ impl<'a> Namespace<'a> {
     fn of(states: Vec<&'a State>) -> Self {
         let mut all = Self::default();
         for state in states {
-            all.inodes.extend(state.attrs().map(|attr| (attr.inode, (attr.size, state))));
-            state.names().for_each(|(parent, _, inode)| all.parents.entry(inode).or_default().push(parent));
+            all.inodes.extend(state.namespace.attrs().map(|attr| (attr.inode, (attr.size, state))));
+            state
+                .namespace
+                .names()
+                .for_each(|(parent, _, inode)| all.parents.entry(inode).or_default().push(parent));
             for (inode, directory) in state.last_directories() {
                 all.parents.entry(inode).or_default().push(directory);
                 all.removed.insert(inode);
@@ -84,8 +87,9 @@ impl<'a> Namespace<'a> {
                 continue;
             }
             let used = |at| charged.get(&at).copied().unwrap_or_default();
-            let free =
-                |at| Some(self.inodes.get(&at)?.1.quota(at)?.limits.inodes.hard?.saturating_sub(used(at)));
+            let free = |at| {
+                Some(self.inodes.get(&at)?.1.quotas.get(at)?.limits.inodes.hard?.saturating_sub(used(at)))
+            };
             // An orphan itself shows the space of the cluster.
             let places = self.above(inode).chain([inode]).filter(|_| !self.removed.contains(&inode));
             let expected = places.filter_map(free).min();

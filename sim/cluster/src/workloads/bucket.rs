@@ -76,8 +76,8 @@ impl RunBucket {
         }
         let stored = self.slices();
         let missing = lock(&run.record.states).values().find_map(|state| {
-            let mut expected = state.slices_on(self.number(), None);
-            expected.find(|slice| state.owns_slot(slice.slot()) && !stored.contains(slice))
+            let mut expected = state.data.slices_on(self.number(), None);
+            expected.find(|slice| state.layout.owns_slot(slice.slot()) && !stored.contains(slice))
         });
         if let Some(slice) = missing
             && run.record.has_one_history()

@@ -85,21 +85,21 @@ impl Workload for Drains {
     fn finish(&mut self, run: &mut ClusterRun<'_>) {
         let racks = run.chunk_servers.racks();
         let is_done = |state: &State| {
-            let modes = state.server_modes().collect();
-            state.server_modes().all(|(_, mode)| mode.maintenance.is_none() && mode.sealed == 0)
-                && state.running_rebalance().is_none()
-                && state.slices_from(None).all(|info| find_movable(&info, &racks, &modes).is_none())
+            let modes = state.disks.modes().collect();
+            state.disks.modes().all(|(_, mode)| mode.maintenance.is_none() && mode.sealed == 0)
+                && state.disks.running_rebalance().is_none()
+                && state.data.slices_from(None).all(|info| find_movable(&info, &racks, &modes).is_none())
         };
         let Some(state) = wait_for_moves(run, GroupId::ROOT, is_done) else { return };
         report_drained(run, &state, &racks);
-        let orders = standing_orders(state.server_modes());
+        let orders = standing_orders(state.disks.modes());
         for group in run.plan.final_groups().into_iter().skip(1) {
-            let follows = |other: &State| is_done(other) && standing_orders(other.server_modes()) == orders;
+            let follows = |other: &State| is_done(other) && standing_orders(other.disks.modes()) == orders;
             let Some(other) = wait_for_moves(run, group, follows) else { return };
             report_drained(run, &other, &racks);
         }
         run.chunk_servers.retired =
-            state.server_modes().filter(|(_, mode)| mode.is_retired).map(|(server, _)| server).collect();
+            state.disks.modes().filter(|(_, mode)| mode.is_retired).map(|(server, _)| server).collect();
         check_settings(run, &state);
     }
 }
@@ -123,15 +123,16 @@ pub(super) fn wait_for_moves(
 }
 
 fn report_drained(run: &ClusterRun<'_>, state: &State, racks: &BTreeMap<ServerId, String>) {
-    let slices: Vec<SliceInfo> = state.slices_from(None).collect();
-    run.record.report_in(state.group(), Fact::Drained { slices: &slices, racks });
+    let slices: Vec<SliceInfo> = state.data.slices_from(None).collect();
+    run.record.report_in(state.layout.group(), Fact::Drained { slices: &slices, racks });
 }
 
 /// Reports the rates of the chunk servers, once they agree with `state` or have had their time.
 fn check_settings(run: &mut ClusterRun<'_>, state: &State) {
     let Some(&(node, _)) = run.clients.first() else { return };
     let latest = run.sim.now() + PARTS_CONVERGE_MAX;
-    let is_current = |rate: &RateInForce| rate.in_force == state.setting(rate.setting).unwrap_or(rate.own);
+    let is_current =
+        |rate: &RateInForce| rate.in_force == state.settings.get(rate.setting).unwrap_or(rate.own);
     let mut rates = run.chunk_servers.rates(&mut run.sim, node);
     while !run.has_failed() && run.sim.now() < latest && !rates.iter().all(is_current) {
         run.run_until(run.sim.now() + PARTS_CONVERGE_STEP);

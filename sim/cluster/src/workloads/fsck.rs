@@ -83,7 +83,7 @@ fn run_fsck(run: &mut ClusterRun<'_>, node: NodeId) -> Result<(), String> {
     }
     let groups = (1..=run.plan.topology.groups.into()).map(GroupId);
     let states = groups.filter_map(|group| run.servers.newest_state(&mut run.sim, group));
-    match states.map(|state| state.slices_from(None).count() as u64).sum::<u64>() {
+    match states.map(|state| state.data.slices_from(None).count() as u64).sum::<u64>() {
         slices if slices == report.slices => Ok(()),
         slices => Err(format!("fsck checks {} of {slices} slices", report.slices)),
     }

@@ -90,7 +90,7 @@ async fn find(admin: &AdminClient, mut request: FindFilesRequest, deadline: Inst
 
 /// The loss if no chunk server runs.
 fn total_loss(states: &[State]) -> DataLoss {
-    let slices = states.iter().flat_map(|state| state.slices_from(None));
+    let slices = states.iter().flat_map(|state| state.data.slices_from(None));
     let stored: BTreeSet<_> = slices.filter(|info| !info.is_inline()).map(|info| info.slice).collect();
     let extents = states.iter().flat_map(State::extents);
     let files: BTreeSet<_> = extents
@@ -98,7 +98,7 @@ fn total_loss(states: &[State]) -> DataLoss {
         .map(|(file, _)| file)
         .collect();
     let mut entries: BTreeMap<InodeId, Vec<_>> = BTreeMap::new();
-    for (parent, name, inode) in states.iter().flat_map(State::names) {
+    for (parent, name, inode) in states.iter().flat_map(|state| state.namespace.names()) {
         entries.entry(parent).or_default().push((name, inode));
     }
     let (mut paths, mut waiting) = (Vec::new(), vec![(InodeId::ROOT, String::new())]);

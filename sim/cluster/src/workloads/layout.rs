@@ -104,9 +104,9 @@ impl LayoutOperator {
 
     pub(crate) async fn gather_slots(&self, env: &Env, record: &RunRecord, group: u32) {
         let request = |state: &State| MoveSlotsRequest {
-            source: state.group().0,
+            source: state.layout.group().0,
             target: group.into(),
-            slots: state.attrs().map(|attr| attr.inode.slot().get().into()).collect(),
+            slots: state.namespace.attrs().map(|attr| attr.inode.slot().get().into()).collect(),
         };
         let requests = Vec::from_iter(lock(&record.states).values().map(request));
         for request in requests {
@@ -189,22 +189,22 @@ fn compare_groups(run: &mut ClusterRun<'_>) -> Result<(), String> {
 fn unfinished_removal(run: &ClusterRun<'_>) -> Option<String> {
     let states = lock(&run.record.states);
     let root = states.get(&GroupId::ROOT)?;
-    let group = run.plan.removed_groups().into_iter().find(|group| !root.is_removed(*group))?;
-    let slots = root.slot_table().slots_of(group).count();
-    Some(format!("the removal of {group} is stuck at {:?}, with {slots} slots", root.removal(group)))
+    let group = run.plan.removed_groups().into_iter().find(|group| !root.layout.is_removed(*group))?;
+    let slots = root.layout.slot_table().slots_of(group).count();
+    Some(format!("the removal of {group} is stuck at {:?}, with {slots} slots", root.layout.removal(group)))
 }
 
 /// G2: a group has nothing left when it is removed. The oracles then no longer expect it to serve.
 pub(crate) fn report_removals(record: &RunRecord) {
     let mut states = lock(&record.states);
     let Some(root) = states.get(&GroupId::ROOT) else { return };
-    let removed = Vec::from_iter(states.keys().copied().filter(|group| root.is_removed(*group)));
+    let removed = Vec::from_iter(states.keys().copied().filter(|group| root.layout.is_removed(*group)));
     for (group, state) in removed.iter().filter_map(|group| states.remove_entry(group)) {
         let left = [
             state.owned_slots().count(),
             state.inodes_count(),
-            state.intents().count(),
-            state.commit_records().count(),
+            state.transactions.intents().count(),
+            state.transactions.commit_records().count(),
         ];
         if left != [0; 4] {
             let what = format!("{group} is removed with {left:?} slots, inodes, intents and commit records");
@@ -215,7 +215,7 @@ pub(crate) fn report_removals(record: &RunRecord) {
 }
 
 fn placement(run: &ClusterRun<'_>, group: GroupId) -> Option<BTreeSet<ServerId>> {
-    Some(lock(&run.record.states).get(&GroupId::ROOT)?.placement(group)?.servers.clone())
+    Some(lock(&run.record.states).get(&GroupId::ROOT)?.layout.placement(group)?.servers.clone())
 }
 
 fn keeps_data(run: &mut ClusterRun<'_>, server: ServerId, group: GroupId) -> bool {

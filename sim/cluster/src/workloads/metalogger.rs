@@ -207,14 +207,14 @@ impl Logger {
             archived.removed.contains(&group) || archived.positions.get(&group) >= Some(&index)
         };
         let lacks = |state: &&State| {
-            archived.generation != state.generation() || !has(state.group(), state.applied())
+            archived.generation != state.backups.generation() || !has(state.layout.group(), state.applied())
         };
         states.iter().find(lacks).map_or(Ok(()), |state| {
             Err(format!(
                 "{} lacks entry {} of {}; it has {:?}, and reports {:?}",
                 self.name,
                 state.applied(),
-                state.group(),
+                state.layout.group(),
                 archived.positions,
                 status.problems
             ))

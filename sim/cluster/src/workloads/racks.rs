@@ -24,18 +24,18 @@ impl Workload for Racks {
     fn check(&mut self, run: &mut ClusterRun<'_>) {
         let all = run.chunk_servers.racks();
         let Some(root) = run.servers.newest_state(&mut run.sim, GroupId::ROOT) else { return };
-        let classes = root.classes();
+        let classes = root.classes.all();
         let placed = |state: &State, pool: Option<Label>| {
             let mut racks = all.clone();
             racks.retain(|server, _| {
-                !state.server_mode(*server).is_draining()
-                    && root.chunk_server(*server).map_or(pool.is_none(), |disk| disk.is_in(pool))
+                !state.disks.mode(*server).is_draining()
+                    && root.disks.get(*server).map_or(pool.is_none(), |disk| disk.is_in(pool))
             });
             let stays = |info: &SliceInfo| {
                 classes.pool_of(info.format) == pool
                     && info.parts.iter().flatten().all(|server| racks.contains_key(server))
             };
-            (state.slices_from(None).filter(stays).collect::<Vec<_>>(), racks)
+            (state.data.slices_from(None).filter(stays).collect::<Vec<_>>(), racks)
         };
         let stages = classes.0.values().flat_map(|definition| &definition.stages);
         for pool in BTreeSet::from_iter(stages.map(|stage| stage.pool).chain([None])) {

@@ -93,8 +93,9 @@ impl SlotMover {
     /// Draws a few slots of one group, most of them with inodes, and another group.
     fn draw(&self, rng: &mut impl Rng) -> MoveSlotsRequest {
         let states = lock(&self.monitor.record.states);
-        let used =
-            states.iter().flat_map(|(group, state)| state.attrs().map(|attr| (*group, attr.inode.slot())));
+        let used = states
+            .iter()
+            .flat_map(|(group, state)| state.namespace.attrs().map(|attr| (*group, attr.inode.slot())));
         let mut used: Vec<_> = used.collect();
         used.push((GroupId::ROOT, InodeId::ROOT.slot()));
         let (source, first) = *rng.pick(&used);
@@ -131,7 +132,7 @@ pub(super) async fn move_slots(
 
 /// Reports a release or an acquisition, given the group's states before and after it.
 pub(crate) fn report(record: &RunRecord, departure: &Departure, [before, after]: [&State; 2]) {
-    let (group, target, slots) = (after.group(), departure.target, departure.slots());
+    let (group, target, slots) = (after.layout.group(), departure.target, departure.slots());
     let contents = SlotContents::of(if group == target { after } else { before }, &slots);
     let (moved, now) = (SlotsMoved { group, index: after.applied(), target, slots, contents }, record.now());
     record.check(|judge| judge.slots_moved(now, &moved));
@@ -140,13 +141,16 @@ pub(crate) fn report(record: &RunRecord, departure: &Departure, [before, after]:
 fn check_moves_are_over(run: &ClusterRun<'_>) -> Result<(), String> {
     let states = lock(&run.record.states);
     for (group, state) in &*states {
-        if let Some(id) = state.departure().map(|departure| departure.id).or(state.arriving()) {
+        if let Some(id) =
+            state.moves.departure(&state.layout).map(|departure| departure.id).or(state.moves.arriving())
+        {
             return Err(format!("{group} still has a record of {id:?}"));
         }
         let Some(root) = states.values().next() else { continue };
-        if state.slot_table() != root.slot_table() {
-            let moved = state.slot_table().moved().chain(root.slot_table().moved());
-            let mut lines = moved.map(|(slot, _)| (slot, state.ownership(slot), root.ownership(slot)));
+        if state.layout.slot_table() != root.layout.slot_table() {
+            let moved = state.layout.slot_table().moved().chain(root.layout.slot_table().moved());
+            let mut lines =
+                moved.map(|(slot, _)| (slot, state.layout.ownership(slot), root.layout.ownership(slot)));
             let line = lines.find(|(_, own, of_root)| own != of_root);
             return Err(format!("{group} has another slot table than the root group: {line:?}"));
         }

@@ -202,7 +202,7 @@ impl Operator {
             return true;
         };
         let Ok(Ok((_, root))) = timeout(env, STATUS_TIMEOUT, handle.copy()).await else { return true };
-        for group in groups.into_iter().filter(|group| *group != GROUP && !root.is_removed(*group)) {
+        for group in groups.into_iter().filter(|group| *group != GROUP && !root.layout.is_removed(*group)) {
             let view = self.group(env, group).await;
             if view.is_none_or(|view| view.is_changing_voters || !view.replicas_on(server).is_empty()) {
                 return true;

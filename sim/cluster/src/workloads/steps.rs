@@ -153,7 +153,9 @@ fn wait_for_replicas(run: &mut ClusterRun<'_>) -> Vec<FinalReplica> {
 }
 
 fn are_transactions_over(run: &mut ClusterRun<'_>) -> bool {
-    let is_over = |state: &State| state.intents().next().is_none() && state.commit_records().next().is_none();
+    let is_over = |state: &State| {
+        state.transactions.intents().next().is_none() && state.transactions.commit_records().next().is_none()
+    };
     run.plan.topology.groups == 1 || run.servers.copies(&mut run.sim).iter().all(|(.., state)| is_over(state))
 }
 

@@ -57,9 +57,10 @@ pub(super) fn select(run: &mut ClusterRun<'_>) -> Selected {
 /// Follows each command of each group. One of the root group may have destroyed the key of any other.
 pub(crate) fn check_keys(record: &RunRecord, group: GroupId) {
     let states = lock(&record.states);
-    let Some(root) = states.get(&GroupId::ROOT).filter(|root| root.key_changes() > 0) else { return };
+    let Some(root) = states.get(&GroupId::ROOT).filter(|root| root.keys.key_changes() > 0) else { return };
     let erased = *lock(&record.erased_key);
-    let mut affected = states.values().filter(|state| group == GroupId::ROOT || state.group() == group);
+    let mut affected =
+        states.values().filter(|state| group == GroupId::ROOT || state.layout.group() == group);
     if let Err(what) = affected.try_for_each(|state| tiers::check_keys(root, state, erased)) {
         record.fail(KEYS.0, KEYS.1, what);
     }
@@ -209,7 +210,9 @@ impl Tiers {
         for operator in &self.operators {
             let site = operator.site;
             let states = lock(&operator.record.states);
-            stored.extend(states.values().flat_map(State::referred).map(|(slice, _)| (site, slice)));
+            stored.extend(
+                states.values().flat_map(|state| state.data.referred()).map(|(slice, _)| (site, slice)),
+            );
             let found =
                 states.values().flat_map(|state| tiers::unfinished(&states[&GroupId::ROOT], state, is_aged));
             unfinished.extend(found.map(|what| format!("in {site}, {what}")));

@@ -112,12 +112,14 @@ fn model(states: &[State], racks: &Racks, stops: &[Vec<u64>]) -> Survival {
     let used = BTreeSet::from_iter(states.iter().flat_map(|state| {
         state.extents().filter_map(|(file, extent)| {
             let is_trash =
-                state.is_hidden(file) && !state.has_past(file) && file.slot() == extent.slice.slot();
+                state.is_hidden(file) && !state.undo.has_past(file) && file.slot() == extent.slice.slot();
             (!is_trash).then(|| stored_id(states, extent.slice))
         })
     }));
     for state in states {
-        for info in state.slices_from(None).filter(|info| !info.is_inline() && !state.is_held(info.slice)) {
+        for info in
+            state.data.slices_from(None).filter(|info| !info.is_inline() && !state.data.is_held(info.slice))
+        {
             let running = info.parts.iter().flatten().copied().filter(|server| racks.contains_key(server));
             let slice = (BTreeSet::from_iter(running), usize::from(info.class.data()));
             if used.contains(&info.slice) {

@@ -172,7 +172,8 @@ impl Workload for Trees {
         let removed = run.run_task(node, STEP_MAX, task);
         run.record
             .require(LOSSES, removed == Some(Ok(())), || format!("the last removal ends with {removed:?}"));
-        let remain = |run: &ClusterRun<'_>| lock(&run.record.states).values().any(State::has_delegations);
+        let remain =
+            |run: &ClusterRun<'_>| lock(&run.record.states).values().any(|state| state.delegations.has_any());
         run.wait_until(STEP_MAX, CONVERGE_STEP, |run| !remain(run));
         run.record.require(DELEGATIONS, !remain(run), || "a delegation outlasts all mounts".to_owned());
         check_states(run);

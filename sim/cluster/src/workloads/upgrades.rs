@@ -154,10 +154,11 @@ impl Upgrades {
     }
 
     pub(crate) fn on_apply(&self, state: &State) {
-        let before = lock(&self.states).insert(state.group(), state.clone());
-        if state.group() != GroupId::ROOT && before.map_or(self.old, |before| before.level()) < state.level()
+        let before = lock(&self.states).insert(state.layout.group(), state.clone());
+        if state.layout.group() != GroupId::ROOT
+            && before.map_or(self.old, |before| before.level()) < state.level()
         {
-            self.report(UpgradeFact::Copied { group: state.group(), level: state.level() });
+            self.report(UpgradeFact::Copied { group: state.layout.group(), level: state.level() });
         }
     }
 
@@ -175,7 +176,7 @@ impl Upgrades {
         env.spawn("restart", async move {
             waiting.permitted().await;
             let states = lock(&upgrades.states).clone();
-            let slices: Vec<_> = states.values().flat_map(|state| state.slices_from(None)).collect();
+            let slices: Vec<_> = states.values().flat_map(|state| state.data.slices_from(None)).collect();
             upgrades.report(UpgradeFact::Permitted { node, slices: &slices });
             if !upgrades.is_broken.load(Ordering::Relaxed) {
                 return upgrades.kill(node);
@@ -295,7 +296,10 @@ impl Upgrades {
             {
                 let level = Level::new(reply.level).expect("the cluster has a level");
                 let behind = Vec::from_iter(
-                    lock(&self.states).values().filter(|state| state.level() < level).map(State::group),
+                    lock(&self.states)
+                        .values()
+                        .filter(|state| state.level() < level)
+                        .map(|state| state.layout.group()),
                 );
                 self.report(UpgradeFact::Finished { level, behind: &behind });
                 return level >= Level::TEST;

@@ -59,7 +59,7 @@ impl Cluster {
             2 => _ = self.running.remove(&server),
             3 => _ = self.running.insert(server, draw_space(rng)),
             4 => {
-                let Some(info) = pick_any(rng, self.state.slices_from(None)) else { return };
+                let Some(info) = pick_any(rng, self.state.data.slices_from(None)) else { return };
                 for (index, server) in located(&info).filter(|_| one_in(rng, 3)) {
                     match info.slice.counter() % 2 {
                         0 => self.registry.mark_damaged(PartId { slice: info.slice, index }, server),
@@ -68,7 +68,7 @@ impl Cluster {
                 }
             }
             5 => self.register(rng, server),
-            6 => _ = self.state.chunk_servers.remove(&server),
+            6 => self.state.disks.unregister(server),
             7 => self.registry.forget(|_, other| other == server),
             _ => self.registry.lead(self.registry.term() + 1, self.now),
         }

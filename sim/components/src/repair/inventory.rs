@@ -73,7 +73,7 @@ fn expected_findings(state: &State, page: &InventoryPage, slices_max: usize) -> 
         ends.insert(last.part);
     }
     // The batch starts with the slice of `after`, so it needs two slices to make progress.
-    let mut slices = Vec::from_iter(state.slices_from(page.after.map(|after| after.slice)));
+    let mut slices = Vec::from_iter(state.data.slices_from(page.after.map(|after| after.slice)));
     slices.retain(|info| info.slice.slot() == page.slot && info.parts.contains(&Some(page.server)));
     slices.retain(|info| ends.iter().all(|end| info.slice <= end.slice));
     if let Some([last, _, ..]) = slices.get(slices_max.max(2) - 1..) {
@@ -85,7 +85,7 @@ fn expected_findings(state: &State, page: &InventoryPage, slices_max: usize) -> 
     );
     for &listed in page.parts.iter().filter(|listed| is_judged(listed.part)) {
         match state.slice_state(listed.part.slice) {
-            SliceState::Forgotten if state.owns_slot(listed.part.slice.slot()) => {
+            SliceState::Forgotten if state.layout.owns_slot(listed.part.slice.slot()) => {
                 findings.garbage.push(listed)
             }
             SliceState::Live if !findings.absent.contains(&listed.part) => findings.strays.push(listed),
@@ -102,7 +102,7 @@ fn expected_findings(state: &State, page: &InventoryPage, slices_max: usize) -> 
 fn check_part(view @ View { state, registry, now }: View<'_>, part: PartId, server: ServerId) -> Checked {
     let is_assigned = parts_on(state, server).any(|other| other == part);
     same("the part is assigned", inventory::is_assigned(state, part, server), is_assigned)?;
-    let info = state.slice(part.slice).filter(|info| !info.is_inline());
+    let info = state.data.slice(part.slice).filter(|info| !info.is_inline());
     let is_complete = info.as_ref().is_some_and(|info| view.readable(info).len() == info.parts.len());
     let is_deletable = inventory::can_delete_stray(state, registry, now, part, server);
     same("the stray may be deleted", is_deletable, is_complete && !is_assigned)?;
@@ -114,7 +114,7 @@ fn check_part(view @ View { state, registry, now }: View<'_>, part: PartId, serv
 
 /// `None` unless a live slice has such a part.
 pub(super) fn part_length(state: &State, part: PartId) -> Option<u32> {
-    let info = state.slice(part.slice).filter(|info| usize::from(part.index) < info.parts.len())?;
+    let info = state.data.slice(part.slice).filter(|info| usize::from(part.index) < info.parts.len())?;
     Some(Layout::new(info.class, info.length).part_bytes(part.index))
 }
 
@@ -127,7 +127,7 @@ fn check_recording(
 ) -> Checked {
     let mut expected = cluster.registry.clone();
     for &part in &findings.damaged {
-        let mut rest = cluster.state.slice(part.slice).expect("the slice is live");
+        let mut rest = cluster.state.data.slice(part.slice).expect("the slice is live");
         rest.parts[usize::from(part.index)] = None;
         match cluster.view().spare(&rest) {
             0.. => expected.mark_damaged(part, server),
@@ -166,7 +166,7 @@ fn check_digests(state: &State, rng: &mut ChaCha8Rng, server: ServerId) -> Check
         }
     }
     let total = stored.values().copied().fold(PartsDigest::default(), PartsDigest::plus);
-    same("the totals agree", total == state.parts_digest(server), differing.is_empty())?;
+    same("the totals agree", total == state.data.parts_digest(server), differing.is_empty())?;
     same("the slots to list", inventory::differing_slots(state, server, &stored), differing)
 }
 
@@ -220,7 +220,7 @@ impl Garbage {
         let round = self.collector.round(&cluster.state, now, grace, slices_max);
         let failed = Vec::from_iter(cluster.workload.servers.iter().copied().filter(|_| one_in(rng, 3)));
         let (mut garbage, mut expected, mut deleted) =
-            (Vec::from_iter(cluster.state.garbage()), Round::default(), Vec::new());
+            (Vec::from_iter(cluster.state.data.garbage()), Round::default(), Vec::new());
         garbage.sort_by_key(|(slice, _)| Some(*slice) <= self.last);
         for (slice, servers) in garbage {
             let times = self.rounds.entry(slice).or_default();

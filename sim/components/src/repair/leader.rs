@@ -106,7 +106,7 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
         log.checked()?;
     }
     lock(&driver.world).disks.heal();
-    let generation = driver.state().generation();
+    let generation = driver.state().backups.generation();
     driver.commit(CommandKind::Backup(BackupCommand::ConfirmGeneration { generation }));
     driver.commit(CommandKind::Backup(BackupCommand::Release { index: None }));
     let space = ServerSpace { total: 1 << 30, free: 1 << 29, disk: 0 };
@@ -222,10 +222,10 @@ impl Driver<'_> {
             2 => _ = self.running.remove(&server),
             3 => _ = self.running.insert(server, draw_space(rng)),
             4 => {
-                let confirm = BackupCommand::Confirm { index: state.running_backup().unwrap_or(1) };
+                let confirm = BackupCommand::Confirm { index: state.backups.running().unwrap_or(1) };
                 let steps = [BackupCommand::Begin, confirm, BackupCommand::Release { index: None }];
                 self.commit(CommandKind::Backup(rng.pick(&steps).clone()));
-                let backup = self.state().running_backup();
+                let backup = self.state().backups.running();
                 self.commit(CommandKind::Groups(GroupCommand::Barrier { backup }));
                 lock(&self.world).handle.iter().for_each(FileServiceHandle::end_barrier);
             }
@@ -270,8 +270,8 @@ impl Driver<'_> {
     fn check_at_rest(&mut self) -> Checked {
         let state = self.state();
         lock(&self.world).disks.check_healed(&state)?;
-        ensure!(state.running_backup().is_none(), "an abandoned backup is not aborted");
-        ensure!(state.server_modes().all(|(_, mode)| mode.maintenance.is_none()), "maintenance does not end");
+        ensure!(state.backups.running().is_none(), "an abandoned backup is not aborted");
+        ensure!(state.disks.modes().all(|(_, mode)| mode.maintenance.is_none()), "maintenance does not end");
         if lock(&self.world).disks.agree_with(&state) {
             lock(&self.world).audit.term.lists = 0;
             (0..3).for_each(|_| self.wait());

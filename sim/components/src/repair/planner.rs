@@ -43,7 +43,7 @@ pub(super) fn play(Trial { rng, log, .. }: &mut Trial) -> Checked {
     for _ in 0..STEPS {
         let (action, server) = (rng.weighted(&weights), *rng.pick(&planners.cluster.workload.servers));
         log.step(|| {
-            format!("action {action} on {:?}", Vec::from_iter(planners.cluster.state.slices_from(None)))
+            format!("action {action} on {:?}", Vec::from_iter(planners.cluster.state.data.slices_from(None)))
         });
         match action {
             0 => planners.cluster.step(rng),
@@ -71,7 +71,7 @@ impl Planners {
         same("the first slice of the batch", from, model.from)?;
         self.crowding.update(state, &registry.classes, usize::MAX);
         check_suspects(view, &self.crowding, history, from)?;
-        let batch = Batch::new(state, state.slices_from(from).map(|info| info.slice), self.slices_max);
+        let batch = Batch::new(state, state.data.slices_from(from).map(|info| info.slice), self.slices_max);
         let mut plan = repair::plan(state, registry, failures, now, &batch);
         let mut holds_batch = false;
         for order in &expected {
@@ -107,7 +107,7 @@ impl Planners {
         let view @ View { state, registry, now } = self.cluster.view();
         let (pass, model) = &mut self.rebalance;
         let expected = model.begin(view, &self.failures.1, self.slices_max);
-        let from = state.running_rebalance().and_then(|record| pass.begin_batch(record));
+        let from = state.disks.running_rebalance().and_then(|record| pass.begin_batch(record));
         let plan = repair::plan_rebalance(state, registry, &self.failures.0, now, from, self.slices_max);
         same("the rebalance goes on", plan.is_some(), expected.is_some())?;
         let is_skipped = plan.is_none();
@@ -120,7 +120,7 @@ impl Planners {
             if let Some(finish) = finish.filter(|_| one_in(rng, 2)) {
                 self.cluster.state.commit(CommandKind::Rebalance(finish));
             }
-        } else if state.running_rebalance().is_none() {
+        } else if state.disks.running_rebalance().is_none() {
             self.cluster.state.commit(start_rebalance(rng));
         }
         let (pass, model) = &mut self.rebalance;
@@ -180,7 +180,7 @@ fn check_suspects(
     let suspects = Vec::from_iter(repair::suspects(view.state, view.registry, crowding, view.now, from));
     let is_sorted = suspects.is_sorted_by(|left, right| left < right);
     ensure!(is_sorted && suspects.iter().all(|slice| Some(*slice) >= from), "{suspects:?} are out of order");
-    for order in view.orders(history, &Vec::from_iter(view.state.slices_from(from))) {
+    for order in view.orders(history, &Vec::from_iter(view.state.data.slices_from(from))) {
         ensure!(suspects.contains(&order.slice.slice), "the slice of {order:?} is no suspect");
     }
     Ok(())
@@ -192,9 +192,9 @@ fn check_reports(view @ View { state, registry, now }: View<'_>) -> Checked {
     let counter = DrainCounter::new(state, registry, now);
     let (mut actual, mut expected) = (BTreeMap::new(), BTreeMap::<_, DrainCounts>::new());
     let may_return = |server| view.is_maintained(server) || view.liveness(server) != ServerLiveness::Lost;
-    for mut info in state.slices_from(None) {
+    for mut info in state.data.slices_from(None) {
         counter.add(&mut actual, &info, view.is_readable(&info));
-        for (_, source) in located(&info).filter(|(_, server)| state.server_mode(*server).is_draining()) {
+        for (_, source) in located(&info).filter(|(_, server)| state.disks.mode(*server).is_draining()) {
             let counts = expected.entry(source).or_default();
             (counts.parts, counts.bytes) = (counts.parts + 1, counts.bytes + part_bytes(&info));
             let is_allowed = |target| !may_return(source) || view.may_drain_to(&info, source, target);
@@ -222,7 +222,7 @@ fn check_retirement(
     rng: &mut ChaCha8Rng,
     server: ServerId,
 ) -> Checked {
-    let held = Vec::from_iter(state.slices_from(None).filter(|info| info.parts.contains(&Some(server))));
+    let held = Vec::from_iter(state.data.slices_from(None).filter(|info| info.parts.contains(&Some(server))));
     let readable = Vec::from_iter(held.iter().filter(|info| view.is_readable(info)));
     let expected = match (view.liveness(server), held.len() - readable.len()) {
         _ if held.is_empty() => Ok(()),

@@ -32,7 +32,7 @@ impl Rebalancing {
         failures: &FailureHistory,
         slices_max: usize,
     ) -> Option<Vec<Order>> {
-        let record = view.state.running_rebalance()?;
+        let record = view.state.disks.running_rebalance()?;
         if record.started != self.started {
             *self = Self { started: record.started, ..Self::default() };
         }
@@ -126,7 +126,7 @@ impl Moves<'_> {
     }
 
     fn fullness(&self, server: ServerId) -> u64 {
-        self.share(server, self.view.state.part_bytes(server) + self.taken(server) - self.given(server))
+        self.share(server, self.view.state.data.part_bytes(server) + self.taken(server) - self.given(server))
     }
 
     fn share(&self, server: ServerId, bytes: u64) -> u64 {

@@ -118,9 +118,9 @@ impl Driver {
     }
 
     fn lead(&mut self, number: u64) {
-        self.registry.lead_group(self.state.group(), number, self.now);
+        self.registry.lead_group(self.state.layout.group(), number, self.now);
         if number > self.term.number {
-            let report = (self.state.group() != GroupId::ROOT).then(RootReport::default);
+            let report = (self.state.layout.group() != GroupId::ROOT).then(RootReport::default);
             self.term = Term { number, start: self.now, report, ..Term::default() };
             self.older_state = self.state.clone();
         }
@@ -214,7 +214,7 @@ impl Driver {
             self.state.commit(CommandKind::ServerMode { server, change });
         }
         let records = Vec::from_iter(
-            self.state.server_modes().filter_map(|(server, mode)| Some((server, mode.maintenance?))),
+            self.state.disks.modes().filter_map(|(server, mode)| Some((server, mode.maintenance?))),
         );
         if one_in(rng, 2) {
             self.registry.observe_maintenance(&self.state, self.now);
@@ -241,10 +241,13 @@ impl Driver {
     fn gain_slot(&mut self, rng: &mut ChaCha8Rng) -> Checked {
         if one_in(rng, 3) {
             let round = self.registry.damage_round(&self.state);
-            let slots =
-                (0..).map_while(Slot::new).filter(|slot| !self.state.owns_slot(*slot)).take(1).collect();
+            let slots = (0..)
+                .map_while(Slot::new)
+                .filter(|slot| !self.state.layout.owns_slot(*slot))
+                .take(1)
+                .collect();
             gain_slots(&mut self.state, &slots, Vec::new());
-            self.gains = self.state.slot_gains();
+            self.gains = self.state.layout.slot_gains();
             ensure!(
                 self.registry.damage_round(&self.state) > round,
                 "the new owner of a slot misses its damage"
@@ -272,7 +275,7 @@ impl Driver {
         same("the leader is new", registry.awaits_first_heartbeats(now), is_new)?;
         let known = known_silence.filter(|_| heartbeat.is_some() || !is_new).map(|_| liveness);
         same("the known liveness", registry.known_liveness(server, now), known)?;
-        let mode = self.state.server_mode(server);
+        let mode = self.state.disks.mode(server);
         let shown = if liveness == Lost && mode.maintenance.is_some() { Silent } else { liveness };
         same("the liveness for operators", liveness.during(mode), shown)?;
         same("the space", registry.space(server), heartbeat.map(|last| last.space).unwrap_or_default())?;

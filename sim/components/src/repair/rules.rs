@@ -35,30 +35,30 @@ pub(super) struct View<'a> {
 
 impl<'a> View<'a> {
     pub(super) fn servers(self) -> impl Iterator<Item = ServerId> {
-        self.state.chunk_servers().map(|(server, _)| server)
+        self.state.disks.all().map(|(server, _)| server)
     }
 
     pub(super) fn liveness(self, server: ServerId) -> ServerLiveness {
-        let may_be_new = self.state.group() != GroupId::ROOT && !self.state.server_mode(server).is_retired;
+        let may_be_new =
+            self.state.layout.group() != GroupId::ROOT && !self.state.disks.mode(server).is_retired;
         match self.registry.liveness(server, self.now) {
-            liveness if self.state.chunk_server(server).is_some() => liveness,
+            liveness if self.state.disks.get(server).is_some() => liveness,
             Alive | Silent if may_be_new => Silent,
             _ => Lost,
         }
     }
 
     pub(super) fn lost_servers(self) -> BTreeSet<ServerId> {
-        let retired =
-            self.state.server_modes().filter_map(|(server, mode)| mode.is_retired.then_some(server));
+        let retired = self.state.disks.modes().filter_map(|(server, mode)| mode.is_retired.then_some(server));
         retired.chain(self.servers().filter(|server| self.liveness(*server) == Lost)).collect()
     }
 
     pub(super) fn is_maintained(self, server: ServerId) -> bool {
-        self.state.server_mode(server).maintenance.is_some()
+        self.state.disks.mode(server).maintenance.is_some()
     }
 
     pub(super) fn is_staying(self, server: ServerId) -> bool {
-        self.liveness(server) == Alive && !self.state.server_mode(server).is_draining()
+        self.liveness(server) == Alive && !self.state.disks.mode(server).is_draining()
     }
 
     pub(super) fn has_space(self, server: ServerId) -> bool {
@@ -106,7 +106,7 @@ impl<'a> View<'a> {
     }
 
     fn rack_and_host(self, server: ServerId) -> Option<(&'a str, &'a str)> {
-        let record = self.state.chunk_server(server)?;
+        let record = self.state.disks.get(server)?;
         Some((&record.rack, record.address.split(':').next()?))
     }
 
@@ -135,7 +135,7 @@ impl<'a> View<'a> {
     }
 
     pub(super) fn may_drain_to(self, info: &SliceInfo, source: ServerId, target: ServerId) -> bool {
-        match self.state.server_mode(source).drain {
+        match self.state.disks.mode(source).drain {
             Drain::Off => false,
             Drain::KeepSpread => self.keeps_spread(info, source, target),
             Drain::IgnoreRacks => true,
@@ -144,7 +144,7 @@ impl<'a> View<'a> {
 
     /// The slices of a batch, and the first one of the next.
     pub(super) fn batch(self, from: Option<SliceId>, slices_max: usize) -> (Vec<SliceInfo>, Option<SliceId>) {
-        let slices = || self.state.slices_from(from);
+        let slices = || self.state.data.slices_from(from);
         (slices().take(slices_max).collect(), slices().nth(slices_max).map(|info| info.slice))
     }
 
@@ -310,7 +310,7 @@ pub(super) fn located(info: &SliceInfo) -> impl Iterator<Item = (u8, ServerId)> 
 
 /// The parts that the state assigns to a server, in order.
 pub(super) fn parts_on(state: &State, server: ServerId) -> impl Iterator<Item = PartId> {
-    state.slices_from(None).filter_map(move |info| {
+    state.data.slices_from(None).filter_map(move |info| {
         located(&info)
             .find(|(_, holder)| *holder == server)
             .map(|(index, _)| PartId { slice: info.slice, index })

@@ -76,7 +76,7 @@ impl Workload {
     /// Returns the state of a group other than the root, which has received the files.
     pub(super) fn move_to_group(&mut self, root: State, groups: u16) -> State {
         let mut state = first_state(GroupId(2), groups);
-        self.files.retain(|file| !state.owns(*file));
+        self.files.retain(|file| !state.layout.owns(*file));
         let slots = self.files.iter().map(|file| file.slot()).collect();
         gain_slots(&mut state, &slots, edits(None, &root, &slots));
         let (session, nonce) = (self.session, [1; 16]);
@@ -195,7 +195,7 @@ pub(super) fn gain_slots(state: &mut State, slots: &SlotSet, edits: Vec<u8>) {
     state.commit(
         SlotCommand::Finish(Departure {
             id,
-            target: state.group(),
+            target: state.layout.group(),
             epochs,
             level,
             is_frozen: false,

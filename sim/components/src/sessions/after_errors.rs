@@ -290,7 +290,7 @@ fn check_lost_and_found(cluster: &Cluster<'_>, programs: &[Program]) -> Checked 
     let saved = cluster.states.find(|state| {
         let (_, top) = state.find(InodeId::ROOT, &Name::new("lost+found").ok()?).ok()?;
         let (_, own) = state.find(top, &Name::new("0").ok()?).ok()?;
-        let files = state.names().filter(|(parent, ..)| *parent == own);
+        let files = state.namespace.names().filter(|(parent, ..)| *parent == own);
         Some(Vec::from_iter(files.filter_map(|(.., inode)| Some(state.attr(inode)?.size))))
     });
     let expected = vec![OWN.len() as u64; programs.iter().filter(has_file).count()];

@@ -285,7 +285,7 @@ impl Driver {
                 (_, cached, current) => same((caller.uid, asked), cached, current)?,
             }
         }
-        let count = state.attrs().filter(|attr| cache.attr(attr.inode).is_some()).count();
+        let count = state.namespace.attrs().filter(|attr| cache.attr(attr.inode).is_some()).count();
         ensure!(count <= self.config.bytes_max / INODE_BYTES, "{count} inodes are cached");
         Ok(())
     }

@@ -172,7 +172,7 @@ fn recover(cluster: &mut Cluster<'_>, clients: &[Arc<Client>; 2], fault_ms: u64)
         same("calls in flight", clients.iter().map(|client| Arc::strong_count(client) - 1).sum(), 0usize)?;
         same(
             "closed orphan",
-            states.find(|state| state.orphans_from(None).find(|inode| !is_held(*inode))),
+            states.find(|state| state.namespace.orphans_from(None).find(|inode| !is_held(*inode))),
             None,
         )
     })?;

@@ -48,7 +48,7 @@ impl States {
     }
 
     pub(super) fn has_session(&self, session: SessionId) -> bool {
-        lock(&self.0)[&GroupId::ROOT].has_session(session)
+        lock(&self.0)[&GroupId::ROOT].sessions.contains(session)
     }
 }
 
@@ -93,8 +93,8 @@ impl<'a> Cluster<'a> {
         let mut tap = Tap::new(move |group, handle, _| drop(lock(&started).insert(group, handle)));
         let newest = states.0.clone();
         tap.on_apply = Some(Arc::new(move |index, _, _, state, _| {
-            if lock(&newest).get(&state.group()).is_none_or(|known| known.applied() < index) {
-                lock(&newest).insert(state.group(), state.clone());
+            if lock(&newest).get(&state.layout.group()).is_none_or(|known| known.applied() < index) {
+                lock(&newest).insert(state.layout.group(), state.clone());
             }
         }));
         let contended = trial.rng.millis(&[0, 0, 100]);

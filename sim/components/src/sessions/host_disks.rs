@@ -186,7 +186,7 @@ impl<'a> HostTrial<'a> {
         self.list.remove(first);
         self.watch_until(None)?;
         self.cluster.wait_for(SECOND * 30, |states| {
-            let left = states.find(|state| state.slices_on(first, None).next());
+            let left = states.find(|state| state.data.slices_on(first, None).next());
             ensure!(left.is_none(), "{left:?} is not rebuilt from the lost disk");
             Ok(())
         })?;

@@ -111,8 +111,11 @@ impl Driver {
     }
 
     fn blockers(&self, wait: &WaitRequest) -> BTreeSet<Owner> {
-        let held =
-            self.state.locks().filter(|(inode, _, lock)| *inode == wait.inode && collide(lock, &wait.lock));
+        let held = self
+            .state
+            .locks
+            .all()
+            .filter(|(inode, _, lock)| *inode == wait.inode && collide(lock, &wait.lock));
         held.map(|(_, session, lock)| (session, lock.owner)).filter(|holder| *holder != owner(wait)).collect()
     }
 

@@ -92,7 +92,10 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
 
 /// The first mount's session. The rival keeps the second one.
 fn current_session(cluster: &Cluster<'_>) -> Checked<SessionId> {
-    Ok(cluster.states.find(|state| state.sessions().find(|session| session.0 != 2)).ok_or("no session")?)
+    Ok(cluster
+        .states
+        .find(|state| state.sessions.ids().find(|session| session.0 != 2))
+        .ok_or("no session")?)
 }
 
 /// Suspends a change, as a long back-off does, until another call has replaced its session.

@@ -100,7 +100,7 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
 }
 
 fn held(states: &States) -> Vec<FileLock> {
-    states.find(|state| Some(state.locks().map(|(.., lock)| lock).collect())).unwrap_or_default()
+    states.find(|state| Some(state.locks.all().map(|(.., lock)| lock).collect())).unwrap_or_default()
 }
 
 fn start(

@@ -106,7 +106,7 @@ impl Driver {
         let session = self.draw_session(rng);
         self.map_index += rng.below(2);
         let (sessions, map_index) = (vec![session], self.map_index);
-        let command = match self.state.group() {
+        let command = match self.state.layout.group() {
             GroupId::ROOT => CommandKind::ExpireSessions { sessions },
             _ => CommandKind::Groups(GroupCommand::EndSessions { sessions, map_index }),
         };
@@ -172,17 +172,21 @@ impl Driver {
     fn check(&mut self, rng: &mut ChaCha8Rng) -> Checked {
         let Self { state, live, .. } = &*self;
         let caching = live.keys().copied().filter(|session| live[session].caches);
-        same("sessions", Vec::from_iter(state.sessions()), live.keys().copied().collect())?;
-        same("caching sessions", Vec::from_iter(state.caching_sessions()), caching.collect())?;
-        same("cached replies", state.answers_count(), live.values().map(|model| model.replies.len()).sum())?;
+        same("sessions", Vec::from_iter(state.sessions.ids()), live.keys().copied().collect())?;
+        same("caching sessions", Vec::from_iter(state.sessions.caching()), caching.collect())?;
+        same(
+            "cached replies",
+            state.sessions.answers_count(),
+            live.values().map(|model| model.replies.len()).sum(),
+        )?;
         same(
             "pending slices",
-            state.pending().count(),
+            state.data.pending().count(),
             live.values().map(|model| model.pending_slices).sum(),
         )?;
-        same("created files", state.names().count(), self.files.len())?;
+        same("created files", state.namespace.names().count(), self.files.len())?;
         ensure!(
-            state.locks().all(|(_, session, _)| live.contains_key(&session)),
+            state.locks.all().all(|(_, session, _)| live.contains_key(&session)),
             "a lock outlives its session"
         );
 

@@ -262,11 +262,11 @@ fn set_xattr(inode: InodeId) -> Op {
 fn used(state: &State, directory: InodeId, quota: Quota) -> u64 {
     let inodes = Vec::from_iter(match quota.holder {
         Holder::Directory => {
-            let below = state.names().filter(|(parent, ..)| *parent == directory);
+            let below = state.namespace.names().filter(|(parent, ..)| *parent == directory);
             Vec::from_iter(below.filter_map(|(.., inode)| state.attr(inode)))
         }
         Holder::Owner(owner) => {
-            state.attrs().filter(|attr| Owner::both(attr.uid, attr.gid).contains(&owner)).collect()
+            state.namespace.attrs().filter(|attr| Owner::both(attr.uid, attr.gid).contains(&owner)).collect()
         }
     });
     let bytes = inodes.iter().filter(|attr| attr.kind != FileKind::Directory).map(|attr| attr.size);

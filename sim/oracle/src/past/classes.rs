@@ -12,8 +12,8 @@ pub(super) fn check(kind: &CommandKind, reply: &Reply, state: &State) -> Result<
         return Ok(());
     };
     let Op::Compact { inode, slices: new, extents, .. } = op else { return Ok(()) };
-    let inode = state.original_of(*inode);
-    for number in state.all_undo_records().filter(|(key, ..)| key.inode == inode).map(|(key, ..)| key.until) {
+    let inode = state.undo.original_of(*inode);
+    for number in state.undo.all_records().filter(|(key, ..)| key.inode == inode).map(|(key, ..)| key.until) {
         for extent in extents {
             let map = Query::Map { inode, offset: extent.offset, length: extent.length.into() };
             let Ok(Answer::Map { attr, slices, .. }) =

@@ -56,7 +56,7 @@ impl Past {
 
     /// Takes each command from each replica, with the state after it.
     pub fn on_command(&mut self, at: Instant, command: &Command, reply: &Reply, state: &State) -> Judged {
-        let before = self.states.group(state.group());
+        let before = self.states.group(state.layout.group());
         if before.as_ref().is_some_and(|before| before.applied() >= state.applied()) {
             return Ok(());
         }

@@ -139,7 +139,7 @@ impl Removals {
             let is_first = lost_name(op).is_some_and(|name| !changed.contains(&name));
             // A rename between two links of one file removes nothing.
             let is_sure = !matches!(op, Op::Rename { .. })
-                || applied.inodes.iter().any(|inode| after.is_orphan(*inode));
+                || applied.inodes.iter().any(|inode| after.namespace.is_orphan(*inode));
             if is_first && is_sure {
                 self.on_removal(op, applied.change.time, before, after);
             }
@@ -206,10 +206,11 @@ impl Removals {
     /// Passes once the trash that had expired by `time` is gone, and with it all purged files.
     pub fn check_gone(state: &State, time: Option<WallTime>) -> Result<(), String> {
         let names = state
+            .trash
             .removed_names()
             .map(|(directory, name)| (name.entry.inode(), directory, name.removed, name.expiry));
-        let inodes = state.trashed_inodes().filter_map(|(inode, directory, expiry)| {
-            Some((inode, directory, state.removal_time(inode, directory)?, expiry))
+        let inodes = state.trash.trashed_inodes().filter_map(|(inode, directory, expiry)| {
+            Some((inode, directory, state.trash.removal_time(inode, directory)?, expiry))
         });
         // After a step of the clocks, a record may stay for its whole retention.
         let is_short =
@@ -220,12 +221,12 @@ impl Removals {
         {
             return Err(format!("the trash keeps {record:?} beyond its expiry"));
         }
-        let mut unnamed = state.inodes.iter().map(|(inode, _)| *inode).filter(|inode| {
+        let mut unnamed = state.namespace.inodes().iter().map(|(inode, _)| *inode).filter(|inode| {
             inode.kind() == IdKind::File && state.attr(*inode).is_some_and(|attr| attr.links == 0)
         });
-        match unnamed
-            .find(|file| !state.is_trashed(*file) && (state.is_hidden(*file) || !state.is_orphan(*file)))
-        {
+        match unnamed.find(|file| {
+            !state.trash.is_trashed(*file) && (state.is_hidden(*file) || !state.namespace.is_orphan(*file))
+        }) {
             Some(file) => Err(format!("{file:?} has left the trash, but is not deleted")),
             None => Ok(()),
         }

@@ -97,10 +97,10 @@ impl Snapshots {
         states: &GroupStates,
         origins: &Origins,
     ) -> Result<(), String> {
-        let is_root = state.group() == GroupId::ROOT;
+        let is_root = state.layout.group() == GroupId::ROOT;
         match kind {
             CommandKind::Groups(GroupCommand::Snapshots(_)) => {
-                if states.all().all(|state| state.intents().next().is_none()) {
+                if states.all().all(|state| state.transactions.intents().next().is_none()) {
                     self.instants.push((at, states.clone()));
                 }
                 if is_root {
@@ -109,7 +109,7 @@ impl Snapshots {
             }
             // Values are on their way between two records.
             CommandKind::Undo(_) => {
-                let dropped = state.all_undo_records().find(|(.., verdict)| *verdict == Verdict::Dropped);
+                let dropped = state.undo.all_records().find(|(.., verdict)| *verdict == Verdict::Dropped);
                 let Some((key, ..)) = dropped else { return Ok(()) };
                 for taken in self.existing().filter(|taken| taken.image.nodes.contains_key(&key.inode)) {
                     taken.check_inode(key.inode, states, origins)?;
@@ -130,7 +130,7 @@ impl Snapshots {
         states: &GroupStates,
         origins: &Origins,
     ) -> Result<(), String> {
-        let catalog = root.catalog();
+        let catalog = root.snapshots.catalog();
         for (number, taken) in self.taken.iter_mut().filter(|(number, _)| catalog.record(**number).is_none())
         {
             taken.removed.get_or_insert(root.applied());
@@ -179,7 +179,7 @@ impl Snapshots {
 
     /// Passes once the sweep has done its work.
     pub fn check_swept(&self, state: &State, origins: &Origins) -> Result<(), String> {
-        for (key, since, verdict) in state.all_undo_records() {
+        for (key, since, verdict) in state.undo.all_records() {
             let users = self.existing().filter(|taken| taken.image.nodes.contains_key(&key.inode));
             let numbers = users.map(|taken| taken.snapshot.number);
             let newest = numbers.filter(|number| since < *number && *number <= key.until).max();
@@ -191,7 +191,7 @@ impl Snapshots {
         }
         let mut saved: BTreeMap<InodeId, Vec<FileExtent>> = BTreeMap::new();
         for (file, extent) in state.extents().filter(|(file, _)| is_undo_file(*file)) {
-            saved.entry(state.original_of(file)).or_default().extend(origins.resolve(&[extent]));
+            saved.entry(state.undo.original_of(file)).or_default().extend(origins.resolve(&[extent]));
         }
         for (file, extents) in saved {
             let versions = self.existing().filter_map(|taken| taken.image.nodes.get(&file));
@@ -203,8 +203,8 @@ impl Snapshots {
             }
         }
         let has_slots = state.owned_slots().next().is_some();
-        if self.existing().next().is_none() && state.snapshot_numbers(None).is_saving() && has_slots {
-            return Err(format!("{} saves old values, but no snapshot exists", state.group()));
+        if self.existing().next().is_none() && state.undo.snapshot_numbers(None).is_saving() && has_slots {
+            return Err(format!("{} saves old values, but no snapshot exists", state.layout.group()));
         }
         Ok(())
     }

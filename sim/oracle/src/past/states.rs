@@ -18,9 +18,9 @@ pub struct GroupStates {
 
 impl GroupStates {
     pub(super) fn update(&mut self, state: &State, reply: &Reply) {
-        let before = self.newest.insert(state.group(), Arc::new(state.clone()));
-        if matches!(reply, Reply::SlotsMoved(departure) if departure.target != state.group()) {
-            self.released.retain(|earlier| earlier.group() != state.group());
+        let before = self.newest.insert(state.layout.group(), Arc::new(state.clone()));
+        if matches!(reply, Reply::SlotsMoved(departure) if departure.target != state.layout.group()) {
+            self.released.retain(|earlier| earlier.layout.group() != state.layout.group());
             self.released.extend(before);
         }
     }
@@ -34,7 +34,7 @@ impl GroupStates {
     }
 
     pub fn owner(&self, inode: InodeId) -> Option<&State> {
-        self.all().chain(self.released.iter().rev().map(Arc::as_ref)).find(|state| state.owns(inode))
+        self.all().chain(self.released.iter().rev().map(Arc::as_ref)).find(|state| state.layout.owns(inode))
     }
 
     pub fn query(&self, view: View, caller: &Caller, asked: &Query) -> Outcome {

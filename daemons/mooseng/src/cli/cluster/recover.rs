@@ -55,7 +55,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             return print_info(path, "written", &info, matches.get_flag("json"));
         }
         let Survivor { identity, states, addresses, .. } = survivor;
-        if states.iter().any(|state| !state.may_delete_parts()) {
+        if states.iter().any(|state| !state.backups.may_delete_parts()) {
             check_not_older(matches, info.generation)?;
         }
         let mut own = configured.iter().flatten().chain(addresses.get(&identity.server));
@@ -82,7 +82,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         if !matches.get_flag("yes") {
             confirm()?;
         }
-        OldCluster::new(identity.cluster, new.states[0].generation(), members).save(&data)?;
+        OldCluster::new(identity.cluster, new.states[0].backups.generation(), members).save(&data)?;
         FirstVoter { identity, address }.replace_groups(&env, new.states).await.map_err(failed)?;
         plan::advise(plan::NEXT_STEPS, matches)
     })

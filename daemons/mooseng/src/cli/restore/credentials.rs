@@ -50,8 +50,8 @@ pub(super) fn find_missing(
 
 fn metadata_host(state: &State, server: ServerId) -> Result<&HostRecord, CliError> {
     let fits = |host: &HostRecord| host.metadata && host.stage == Stage::Member;
-    state.host(server).filter(|host| fits(host)).ok_or_else(|| {
-        let hosts = state.hosts().filter(|(_, host)| fits(host));
+    state.hosts.get(server).filter(|host| fits(host)).ok_or_else(|| {
+        let hosts = state.hosts.all().filter(|(_, host)| fits(host));
         let hosts: Vec<String> =
             hosts.map(|(number, host)| format!("{} ({})", number.0, host.name)).collect();
         CliError::Other(format!(

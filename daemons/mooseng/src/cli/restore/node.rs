@@ -28,7 +28,7 @@ impl NodeSettings {
         data: &Path,
     ) -> Result<Option<Self>, CliError> {
         let files = HostFiles::new(None)?;
-        let Some(host) = state.host(voter.identity.server).filter(|_| !files.is_member()) else {
+        let Some(host) = state.hosts.get(voter.identity.server).filter(|_| !files.is_member()) else {
             return Ok(None);
         };
         let absolute = |path: &Path| std::path::absolute(path).map_err(failure_at(path));

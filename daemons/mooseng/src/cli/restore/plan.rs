@@ -138,7 +138,7 @@ fn credentials(plan: &Regrouped) -> Vec<String> {
 
 /// The path of each export, by its name.
 fn exports(plan: &Regrouped) -> BTreeMap<String, String> {
-    let valid = plan.states[0].exports.iter().filter(|(_, record)| record.revoked.is_none());
+    let valid = plan.states[0].exports.records().iter().filter(|(_, record)| record.revoked.is_none());
     valid
         .map(|(_, record)| &record.export)
         .map(|export| (export.name().to_owned(), path_text(&export.path)))

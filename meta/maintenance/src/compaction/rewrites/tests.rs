@@ -38,7 +38,7 @@ impl Tiers {
         let state = &mut cluster.state;
         apply_next(state, CommandKind::OpenSession { nonce: [1; 16], caches: false });
         define(state, &STAGES, since);
-        let format = SliceFormat::of(state.classes().parse("media").unwrap());
+        let format = SliceFormat::of(state.classes.all().parse("media").unwrap());
         let inode = create(state, InodeId::ROOT, "file");
         let mut run = |op| mutate(state, SessionId(1), op).unwrap();
         run(Op::SetClass { inode, class: format.class });
@@ -60,7 +60,7 @@ impl Tiers {
     ) -> (RewriteReport, Option<CompactionJob>) {
         self.cluster.wait(100, alive);
         let Cluster { state, registry, now, .. } = &self.cluster;
-        self.planner.follow(Arc::new(state.classes()), &state.class_keys());
+        self.planner.follow(Arc::new(state.classes.all()), &state.class_keys());
         self.planner.confirm_time(hour.map(at_hour), *now);
         let report = self.planner.count_due(state, registry, is_repairing, *now);
         (report, self.planner.next(state, *now, at_hour(0)))
@@ -78,7 +78,7 @@ impl Tiers {
     /// Returns whether the read takes a log entry.
     fn read(&mut self, hour: i64) -> bool {
         let state = &mut self.cluster.state;
-        let times = self.history.renewals(state, &state.classes(), [self.slice], at_hour(hour));
+        let times = self.history.renewals(state, &state.classes.all(), [self.slice], at_hour(hour));
         !times.is_empty()
             && apply_next(state, CommandKind::Classes(ClassCommand::Renew(times))) == Reply::Done
     }
@@ -132,7 +132,10 @@ fn a_rewrite_waits_while_all_its_parts_would_be_on_one_host() {
     let mut tiers = Tiers::new(Since::Write);
     for server in ALL_SERVERS {
         let address = format!("host{}:1", server % 2).into();
-        tiers.cluster.state.chunk_servers.change(&ServerId(server), |disk| disk.address = address);
+        let disks = &mut tiers.cluster.state.disks;
+        let mut record = disks.get(ServerId(server)).unwrap().clone();
+        record.address = address;
+        disks.register(ServerId(server), record);
     }
     assert_eq!(tiers.round(Some(48), &[1, 3, 5], false).1, None);
     assert_eq!(tiers.work(48), Some(3));

@@ -20,7 +20,7 @@ fn arrange(cluster: &mut Cluster, hosts: &str, racks: &str) {
             rack: rack.to_string().into(),
             ..Default::default()
         };
-        cluster.state.chunk_servers.insert(ServerId(server), record);
+        cluster.state.disks.register(ServerId(server), record);
     }
 }
 
@@ -65,7 +65,7 @@ fn the_tolerance_follows_new_moved_and_deleted_slices() {
     cluster.mark_garbage(wide);
     let crowded = cluster.slice(3, "copies=2", &[1, 2]);
     assert_eq!(advance(tracker, &cluster), "1 0 0, copies=2 needs a host");
-    cluster.state.assign_part(crowded, 1, Some(ServerId(5)));
+    cluster.state.data.assign_part(crowded, 1, Some(ServerId(5)));
     cluster.slice(4, "copies=3", &[1, 3, 5]);
     assert_eq!(advance(tracker, &cluster), "1 1 0");
     arrange(&mut cluster, "aabbcc", "xxxxyy");
@@ -127,7 +127,7 @@ fn a_stop_is_judged_by_the_parts_that_would_remain() {
 fn data_that_only_the_trash_needs_hold_up_no_stop_and_no_restart() {
     let mut cluster = three_hosts();
     let mut state = State::new(StateConfig { trash_age_min: 0, ..StateConfig::default() });
-    state.chunk_servers = cluster.state.chunk_servers.clone();
+    state.disks = cluster.state.disks.clone();
     apply_next(&mut state, CommandKind::OpenSession { nonce: [1; 16], caches: false });
     let [file, clone] = ["file", "clone"].map(|text| create(&mut state, InodeId::ROOT, text));
     let slice = overwrite(&mut state, file);

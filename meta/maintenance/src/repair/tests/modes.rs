@@ -168,7 +168,7 @@ fn a_target_that_takes_one_move_per_round_gets_the_others_without_growing_pauses
     for left in (1..=8).rev() {
         let orders = cluster.plan().orders;
         assert_eq!(orders.len(), left);
-        cluster.state.assign_part(orders[0].slice.slice, orders[0].index, Some(orders[0].target));
+        cluster.state.data.assign_part(orders[0].slice.slice, orders[0].index, Some(orders[0].target));
         let succeeded: Vec<bool> = (0..left).map(|index| index == 0).collect();
         cluster.failures.record(&orders, &succeeded, cluster.now);
         cluster.wait(1, &[1, 2, 3, 4]);
@@ -202,8 +202,8 @@ fn parts_that_share_a_host_move_apart_and_stay_apart() {
         let address = format!("10.0.0.{}:{server}", server / 4).into();
         cluster
             .state
-            .chunk_servers
-            .insert(ServerId(server), ChunkServerRecord { address, rack: "".into(), ..Default::default() });
+            .disks
+            .register(ServerId(server), ChunkServerRecord { address, rack: "".into(), ..Default::default() });
     }
     let slice = cluster.slice(1, "copies=2", &[1, 2]);
     cluster.slice(2, "copies=3", &[1, 2, 4]);
@@ -211,7 +211,7 @@ fn parts_that_share_a_host_move_apart_and_stay_apart() {
     assert!(matches!(targets(&plan)[..], [4..=6]), "{plan:?}");
     cluster.execute(&plan, &[]);
     assert_healthy(&cluster.plan());
-    assert_eq!(cluster.state.slice(slice).unwrap().parts[0], Some(ServerId(1)));
+    assert_eq!(cluster.state.data.slice(slice).unwrap().parts[0], Some(ServerId(1)));
     [1, 2, 3].into_iter().for_each(|server| cluster.drain(server));
     assert_eq!(ordered_parts(&cluster.plan()), [(2, 0, Some(1))], "only this move keeps the spread");
 }

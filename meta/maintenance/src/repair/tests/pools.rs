@@ -66,12 +66,12 @@ fn parts_crowd_a_rack_only_if_their_pool_has_no_other() {
     let mut cluster = cluster(&[1, 2, 4], [1, 3]);
     cluster.wait(70, &[1, 3, 4, 5, 6]);
     assert_eq!(cluster.moves(), [], "server 2 may return");
-    cluster.state.set_server_mode(ServerId(2), ServerMode { drain: Drain::KeepSpread, ..Default::default() });
+    cluster.state.disks.set_mode(ServerId(2), ServerMode { drain: Drain::KeepSpread, ..Default::default() });
     assert_eq!(cluster.moves(), [(Reason::Misplaced, 4)]);
     cluster.complete(&cluster.plan(), &[]);
     assert_eq!(cluster.moves(), [], "no part leaves its pool for another rack");
     cluster.heartbeats(&[2]);
-    cluster.state.set_server_mode(ServerId(2), ServerMode::default());
+    cluster.state.disks.set_mode(ServerId(2), ServerMode::default());
     assert_eq!(cluster.moves(), [(Reason::Crowded, 2)]);
     cluster.registry.classes = Arc::default();
     assert_eq!(cluster.moves(), [], "a new leader does not know the pool");
@@ -80,8 +80,8 @@ fn parts_crowd_a_rack_only_if_their_pool_has_no_other() {
 #[test]
 fn a_repair_rather_leaves_the_pool_than_puts_all_copies_on_one_host() {
     let mut cluster = cluster(&[1, 2, 4], [1, 2]);
-    let first = cluster.state.chunk_server(ServerId(1)).unwrap().clone();
-    cluster.state.chunk_servers.insert(ServerId(4), first);
+    let first = cluster.state.disks.get(ServerId(1)).unwrap().clone();
+    cluster.state.disks.register(ServerId(4), first);
     cluster.wait(70, &[1, 3, 4]);
     assert_eq!(cluster.moves(), [(Reason::Missing, 3)]);
 }

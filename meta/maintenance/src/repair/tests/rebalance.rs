@@ -24,7 +24,8 @@ impl Cluster {
         assert_eq!(self.change_rebalance(START), Reply::Done);
         let (mut pass, mut moves) = (RebalancePass::default(), 0);
         for _ in 0..1_000 {
-            let Some(from) = self.state.running_rebalance().map(|record| pass.begin_batch(record)) else {
+            let Some(from) = self.state.disks.running_rebalance().map(|record| pass.begin_batch(record))
+            else {
                 break;
             };
             let Some(mut plan) =
@@ -40,12 +41,12 @@ impl Cluster {
                 assert_eq!(self.change_rebalance(finish), Reply::Done);
             }
         }
-        (moves, self.state.rebalance().unwrap().phase)
+        (moves, self.state.disks.rebalance().unwrap().phase)
     }
 
     /// The number of parts on each server.
     fn parts(&self) -> [u64; 6] {
-        [1, 2, 3, 4, 5, 6].map(|server| self.state.part_bytes(ServerId(server)) / 100)
+        [1, 2, 3, 4, 5, 6].map(|server| self.state.data.part_bytes(ServerId(server)) / 100)
     }
 }
 
@@ -83,8 +84,8 @@ fn parts_do_not_move_onto_one_host() {
         let address = format!("10.0.0.{}:{server}", u64::from(server > 1)).into();
         cluster
             .state
-            .chunk_servers
-            .insert(ServerId(server), ChunkServerRecord { address, rack: "".into(), ..Default::default() });
+            .disks
+            .register(ServerId(server), ChunkServerRecord { address, rack: "".into(), ..Default::default() });
     }
     (1..=20).for_each(|counter| _ = cluster.slice(counter, "copies=2", &[1, 2]));
     assert_eq!(cluster.rebalance(&[]).1, RebalancePhase::Blocked);
@@ -126,7 +127,10 @@ fn a_late_finish_ends_no_later_rebalance() {
     for change in [RebalanceChange::Stop, START] {
         assert_eq!(cluster.change_rebalance(change), Reply::Done);
         assert_eq!(cluster.change_rebalance(finish), Reply::Refused(Refusal::Conflict));
-        assert_eq!(restore(image(&cluster.state)).unwrap().rebalance(), cluster.state.rebalance());
+        assert_eq!(
+            restore(image(&cluster.state)).unwrap().disks.rebalance(),
+            cluster.state.disks.rebalance()
+        );
     }
 }
 
@@ -135,8 +139,8 @@ fn only_disks_with_equal_labels_are_compared() {
     let mut cluster = half_empty();
     cluster.label(&[1, 4]);
     for server in [5, 6].map(ServerId) {
-        let record = cluster.state.chunk_server(server).unwrap().clone();
-        cluster.state.chunk_servers.insert(server, ChunkServerRecord { kind: DiskKind::Spinning, ..record });
+        let record = cluster.state.disks.get(server).unwrap().clone();
+        cluster.state.disks.register(server, ChunkServerRecord { kind: DiskKind::Spinning, ..record });
     }
     assert_eq!(cluster.rebalance(&[]).1, RebalancePhase::Balanced);
     assert!(matches!(cluster.parts(), [60..=62, 120, 120, 58..=60, 0, 0]), "{:?}", cluster.parts());

@@ -159,8 +159,8 @@ fn a_new_leader_and_a_moved_slot_each_begin_one_round_of_damage_reports() {
     let rounds = [0, 1, 2, 3, 4].map(|step| {
         match step {
             1 => group.1.lead_group(GROUP, 2, at_second(0)),
-            2 => root.0.set_owner(slot, line),
-            3 => group.0.set_owner(slot, line),
+            2 => root.0.layout.set_owner(slot, line),
+            3 => group.0.layout.set_owner(slot, line),
             _ => {}
         }
         group.follow(&root.report_since(group.1.receipt(&group.0), 100));
@@ -182,7 +182,7 @@ fn a_seal_keeps_parts_away_until_the_root_group_ends_it() {
     root.change(SEAL);
     group.follow(&root.report(100));
     assert!(!moves(&group));
-    assert_eq!(restore(image(&root.0)).unwrap().server_mode(SERVERS[0]), root.0.server_mode(SERVERS[0]));
+    assert_eq!(restore(image(&root.0)).unwrap().disks.mode(SERVERS[0]), root.0.disks.mode(SERVERS[0]));
 
     let checked = root.0.applied();
     root.change(ModeChange::Unseal { map_index: checked });
@@ -218,7 +218,7 @@ fn a_group_copies_each_order_to_rebalance_once() {
         order(&mut root, finish);
         let late = root.report(100);
         group.follow(&late);
-        assert!(group.0.running_rebalance().is_some(), "only the root group has finished");
+        assert!(group.0.disks.running_rebalance().is_some(), "only the root group has finished");
         if ends_by_itself {
             order(&mut group, finish);
         } else {
@@ -226,7 +226,7 @@ fn a_group_copies_each_order_to_rebalance_once() {
         }
         group.follow(&root.report(100));
         order(&mut group, RebalanceChange::Copy(Field::from_bytes(&late.rebalance).unwrap()));
-        assert_eq!(group.0.running_rebalance(), None);
+        assert_eq!(group.0.disks.running_rebalance(), None);
     }
 }
 

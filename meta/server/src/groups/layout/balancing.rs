@@ -33,7 +33,7 @@ pub(super) async fn balance(layout: LayoutService, pause: Duration) {
     loop {
         sleep(&layout.env, pause).await;
         let steps = match layout.leading().await {
-            Ok((_, view, root)) if root.is_balancing() && !layout.upgrade.is_permitting_restarts() => {
+            Ok((_, view, root)) if root.moves.is_balancing() && !layout.upgrade.is_permitting_restarts() => {
                 balancer.decide(&layout.weigh_cluster(&view, &root))
             }
             _ => {
@@ -57,7 +57,10 @@ impl Leaders {
 
     /// The weight of a group that this server leads.
     pub(crate) fn weigh(&self, state: &State) -> GroupWeight {
-        GroupWeight { memory: state.memory(), load: self.slot_loads().sum(|slot| state.owns_slot(slot)) }
+        GroupWeight {
+            memory: state.memory(),
+            load: self.slot_loads().sum(|slot| state.layout.owns_slot(slot)),
+        }
     }
 
     /// The weight of any group, if its leader has reported it.
@@ -83,28 +86,32 @@ impl LayoutService {
         let servers = self.candidates(view, root);
         let staying = || servers.values().filter(|server| !server.is_leaving);
         let is_root_wide = self.known_groups.slots().is_root_wide;
-        let slots = root.slot_table().counts();
+        let slots = root.layout.slot_table().counts();
         let weigh = |group: GroupId| {
             let is_root = group == GroupId::ROOT;
             let is_short = |server: ServerId| self.memory_of(server).level() >= MemoryLevel::Short;
-            let is_pinned = root.placement(group).is_some_and(|placement| !placement.pinned.is_empty());
+            let is_pinned =
+                root.layout.placement(group).is_some_and(|placement| !placement.pinned.is_empty());
             let weighed = WeighedGroup {
                 weight: self.weight_of(group, root)?,
                 slots: slots.get(&group).copied().unwrap_or(0),
                 is_avoided: (is_root && is_root_wide)
-                    || root.servers_of(group, &view.answer.members).into_iter().any(is_short),
-                is_removable: root.is_added_by(group, NONCE) && !is_pinned,
+                    || root.layout.servers_of(group, &view.answer.members).into_iter().any(is_short),
+                is_removable: root.layout.is_added_by(group, NONCE) && !is_pinned,
             };
             (is_root || self.leader_of(group).is_some()).then_some((group, weighed))
         };
         let groups = Vec::from_iter(
-            root.ready_groups().filter(|group| root.removal(*group).is_none()).filter_map(weigh),
+            root.layout
+                .ready_groups()
+                .filter(|group| root.layout.removal(*group).is_none())
+                .filter_map(weigh),
         );
-        let open = root.groups().filter(|group| root.removal(*group) <= Some(Removal::Leaving));
+        let open = root.layout.groups().filter(|group| root.layout.removal(*group) <= Some(Removal::Leaving));
         WeighedCluster {
             is_complete: groups.len() == open.count(),
             groups: groups.into_iter().collect(),
-            last_number: root.last_group().0,
+            last_number: root.layout.last_group().0,
             servers: staying().count() as u64,
             budget_min: staying().map(|server| server.memory.budget).filter(|budget| *budget > 0).min(),
         }

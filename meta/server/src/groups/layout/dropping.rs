@@ -36,7 +36,7 @@ pub(super) async fn check_memberships(server: Arc<MetaServer>) {
 pub(crate) async fn drop_unless_placed(server: &MetaServer, journal: &Journal, group: GroupId) -> bool {
     loop {
         let (_, members, root) = server.root_replica_with(group).await;
-        let is_placed = root.servers_of(group, &members).contains(&server.identity.server)
+        let is_placed = root.layout.servers_of(group, &members).contains(&server.identity.server)
             && !server.known_groups.is_removed(group);
         drop(root);
         // A server that the root group has removed keeps an outdated state.

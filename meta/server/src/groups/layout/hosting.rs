@@ -104,9 +104,9 @@ async fn follow_placements(server: Arc<MetaServer>, journal: Journal) {
             BTreeMap::from_iter(members.iter().map(|(_, member)| (member.server, member.address.clone())));
         server.known_groups.slots().is_root_wide = addresses.len() > members.voting_servers().len();
         *server.addresses() = addresses;
-        for group in root.groups().skip(1) {
+        for group in root.layout.groups().skip(1) {
             if matches!(server.replicas.get(group), Some(HostedReplica::Absent))
-                && root.servers_of(group, members).contains(&server.identity.server)
+                && root.layout.servers_of(group, members).contains(&server.identity.server)
             {
                 server.replicas.set(group, HostedReplica::Lost(None));
                 server.env.spawn(
@@ -128,7 +128,7 @@ impl MetaServer {
     pub(crate) async fn root_replica_with(&self, group: GroupId) -> (ReplicaId, Members, State) {
         loop {
             if let Some((view, state)) = self.copy_root().await
-                && let Some(replica) = view.answer.replica.filter(|_| state.last_group() >= group)
+                && let Some(replica) = view.answer.replica.filter(|_| state.layout.last_group() >= group)
             {
                 return (replica, view.answer.members, state);
             }

@@ -36,7 +36,7 @@ impl LayoutService {
         }
         let (_, _, root) = self.leading().await.ok().filter(|_| !self.upgrade.is_permitting_restarts())?;
         let is_placed = |survey: &GroupSurvey| {
-            root.is_placed(GroupId(survey.group), ServerId(survey.leader), self.wall())
+            root.layout.is_placed(GroupId(survey.group), ServerId(survey.leader), self.wall())
         };
         for (group, target) in balancer.decide(groups, steps_max(&root), is_placed) {
             // The report may be seconds old.
@@ -53,7 +53,7 @@ impl LayoutService {
     /// Begins a handover, unless the server leads the group. Returns the server that has led so far.
     pub(super) async fn move_leader(&self, group: GroupId, server: u64) -> Result<u64, Status> {
         let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
-        if !root.groups().any(|other| other == group) {
+        if !root.layout.groups().any(|other| other == group) {
             return Err(no_such_group(group));
         }
         let survey = self.survey_group(group).await?;

@@ -63,10 +63,10 @@ impl LayoutService {
         if view.is_changing_voters {
             return Ok(());
         }
-        let groups = root.ready_groups().skip(1).map(|group| {
+        let groups = root.layout.ready_groups().skip(1).map(|group| {
             let voters = self.known_groups.reports().survey(group).map(voting_servers);
             let memory_bytes = self.known_groups.reports().weight(group).map_or(0, |weight| weight.memory);
-            (group, PlacedGroup { placement: root.placement(group).cloned(), voters, memory_bytes })
+            (group, PlacedGroup { placement: root.layout.placement(group).cloned(), voters, memory_bytes })
         });
         let balancer = ReplicaBalancer::new(
             self.candidates(&view, &root),
@@ -101,11 +101,11 @@ impl LayoutService {
         if group == GroupId::ROOT {
             return Err(Status::invalid("group: every metadata server has group 1; name another one"));
         }
-        if !root.ready_groups().any(|ready| ready == group) {
+        if !root.layout.ready_groups().any(|ready| ready == group) {
             return Err(no_such_group(group));
         }
         let (servers, current) =
-            (BTreeSet::from_iter(named.iter().copied().map(ServerId)), root.placement(group));
+            (BTreeSet::from_iter(named.iter().copied().map(ServerId)), root.layout.placement(group));
         let placement = match named.len() {
             0 => current.map(|current| Placement { pinned: BTreeSet::new(), ..current.clone() }),
             3 | 5 if servers.len() == named.len() => {

@@ -55,7 +55,8 @@ impl LayoutService {
     /// The sessions that may still need a reply from a closed group. Groups close in the order of one log, so a count
     /// names them.
     fn awaited_sessions(&self, root: &State, group: GroupId) -> Vec<u64> {
-        let closed = root.removals().filter(|(_, removal)| *removal != Removal::Leaving).count() as u64;
+        let closed =
+            root.layout.removals().filter(|(_, removal)| *removal != Removal::Leaving).count() as u64;
         let left = self.groups_left();
         let awaited = root.sessions_of_closed(group).filter(|session| left.get(session) < Some(&closed));
         awaited.take(LISTED_MAX).map(|session| session.0).collect()
@@ -67,15 +68,15 @@ impl LayoutService {
         if group == GroupId::ROOT {
             return Err(Status::invalid("group: every cluster has group 1; name another one"));
         }
-        if !(GroupId::ROOT..=root.last_group()).contains(&group) {
+        if !(GroupId::ROOT..=root.layout.last_group()).contains(&group) {
             return Err(no_such_group(group));
         }
-        if root.removal(group).is_none() {
+        if root.layout.removal(group).is_none() {
             self.advance_removal(group, None, "is being removed").await?;
         }
         Ok(RemoveGroupReply {
-            removed: root.is_removed(group),
-            slots: root.slot_table().slots_of(group).count() as u32,
+            removed: root.layout.is_removed(group),
+            slots: root.layout.slot_table().slots_of(group).count() as u32,
             awaited_sessions: self.awaited_sessions(&root, group),
         })
     }
@@ -89,7 +90,7 @@ impl LayoutService {
     /// `failures` counts the group's orders that have failed in a row.
     async fn continue_removal(&self, group: GroupId, failures: &mut usize) -> Result<(), Status> {
         let (_, view, root) = self.leading().await?;
-        let stage = root.removal(group);
+        let stage = root.layout.removal(group);
         match stage {
             Some(Removal::Leaving) => {
                 let reply = self.ask(group, Close).await?;
@@ -117,7 +118,7 @@ impl LayoutService {
                 }
             }
             Some(Removal::Closed { .. }) => {
-                self.groups_left().retain(|session, _| root.has_session(*session));
+                self.groups_left().retain(|session, _| root.sessions.contains(*session));
                 if plant!(
                     "group-removed-before-its-clients-leave",
                     self.awaited_sessions(&root, group).is_empty(),
@@ -140,11 +141,11 @@ impl Question for Close {
         leader.refuse_root()?;
         let mut share = leader.share(Vec::new());
         let Leader { handle, mut state, .. } = leader;
-        if !state.is_closed() && state.may_close() {
+        if !state.layout.is_closed() && state.may_close() {
             handle.propose(CommandKind::Groups(GroupCommand::Close)).await?;
             state = handle.copy().await?.1;
         }
-        if state.is_closed() {
+        if state.layout.is_closed() {
             share.value.extend(epochs(&state));
         }
         Ok(share)
@@ -152,5 +153,5 @@ impl Question for Close {
 }
 
 fn epochs(state: &State) -> impl Iterator<Item = u64> {
-    listed_slots(state.slot_table()).map(|slot| state.ownership(slot).epoch)
+    listed_slots(state.layout.slot_table()).map(|slot| state.layout.ownership(slot).epoch)
 }

@@ -38,7 +38,7 @@ impl File {
     fn new() -> Self {
         let mut state = State::new(StateConfig::default());
         let inode = InodeId::new(0, IdKind::File, Slot::default(), 1).unwrap();
-        state.inodes.insert(inode, Inode::file(0o644, 0, 0, WRITTEN));
+        state.namespace.insert_inode(inode, Inode::file(0o644, 0, 0, WRITTEN));
         let mut file = Self { state, inode, slices: 0 };
         for first in (0..PAGES).step_by(SLICE_PAGES as usize) {
             file.put(&(first..first + SLICE_PAGES).collect());
@@ -60,7 +60,7 @@ impl File {
             covered.iter().for_each(|old| self.state.cut(self.inode, old, offset, new.end()));
             self.state.insert_extent(self.inode, &new);
         }
-        self.state.release(slice);
+        self.state.data.release(&self.state.backups, slice);
         info
     }
 
@@ -74,7 +74,7 @@ impl File {
 
     /// The size of its slices, in percent of the file size.
     fn stored_percent(&self) -> u64 {
-        self.state.usage().stored * 100 / (PAGES * u64::from(PAGE))
+        self.state.data.usage().stored * 100 / (PAGES * u64::from(PAGE))
     }
 }
 
@@ -105,12 +105,13 @@ fn overwrite(writers: usize) -> Vec<(u64, Duration)> {
                 job = planner.next(&file.state, worker, WRITTEN);
                 worker = worker + JOB;
             }
-            let before = file.state.usage();
+            let before = file.state.data.usage();
             let slices = vec![file.put(&(0..SLICE_PAGES).map(|_| rng.below(PAGES)).collect())];
             let (inode, terms) = (file.inode, CommitTerms::default());
             let commit = Op::Commit { inode, slices, extents: Vec::new(), mtime: WRITTEN, terms };
-            ready[0] =
-                now + COMMIT + back_pressure.pause((None, 0), &commit, (before, file.state.usage()), 1, now);
+            ready[0] = now
+                + COMMIT
+                + back_pressure.pause((None, 0), &commit, (before, file.state.data.usage()), 1, now);
             peak = peak.max(file.stored_percent());
         }
         let end = ready.iter().copied().min().unwrap();

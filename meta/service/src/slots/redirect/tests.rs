@@ -26,7 +26,7 @@ struct World {
 
 impl World {
     fn owner(&self) -> Ownership {
-        self.groups[0].ownership(self.file.slot())
+        self.groups[0].layout.ownership(self.file.slot())
     }
 
     fn send(mut self, owner: Ownership) -> Self {
@@ -36,7 +36,7 @@ impl World {
 
     fn move_slot(mut self) -> Self {
         let (slot, [first, second]) = (self.file.slot(), &mut self.groups);
-        let (source, target) = if first.owns_slot(slot) { (first, second) } else { (second, first) };
+        let (source, target) = if first.layout.owns_slot(slot) { (first, second) } else { (second, first) };
         move_slots(source, target, &SlotSet::from([slot]));
         self
     }

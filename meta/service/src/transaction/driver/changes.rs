@@ -72,12 +72,12 @@ impl FileStateMachine {
     /// The group for the directory that a change creates. A group gets its share of the slots as its chance.
     fn placement(&self, kind: &CommandKind, stamp: Stamp) -> GroupId {
         let (state, env) = (&self.group.state, &self.group.env);
-        let own = state.group();
+        let own = state.layout.group();
         let CommandKind::Mutate { op: Op::Mkdir { parent, .. }, .. } = kind else { return own };
         let draw = env.rng("placement", stamp.0).word();
         let first = (draw >> 32) as u16 % SLOTS;
         let slots = (first..SLOTS).chain(0..first).filter_map(Slot::new);
-        let mut owners = slots.map(|slot| state.slot_table().owner(slot));
+        let mut owners = slots.map(|slot| state.layout.slot_table().owner(slot));
         match self.config.remote_directories_percent {
             Some(percent) if draw % 100 >= u64::from(percent) => own,
             Some(_) => owners.find(|owner| *owner != own).unwrap_or(own),
@@ -96,16 +96,16 @@ impl FileStateMachine {
         parents: impl Iterator<Item = InodeId>,
     ) -> BTreeSet<InodeId> {
         let state = &self.group.state;
-        if state.slot_table().is_single() {
+        if state.layout.slot_table().is_single() {
             return parents.collect();
         }
-        let own = state.group();
+        let own = state.layout.group();
         let sizes = self.known_groups.slots().sizes(self.config.overfull_records_min);
         let is_drawn =
             |percent| self.group.env.rng("placement", state.applied()).word() % 100 < u64::from(percent);
         let is_drawn = self.config.remote_directories_percent.map(is_drawn);
         let keeps = |parent: &InodeId| {
-            let owners = (0..SLOTS).filter_map(Slot::new).map(|slot| state.slot_table().owner(slot));
+            let owners = (0..SLOTS).filter_map(Slot::new).map(|slot| state.layout.slot_table().owner(slot));
             let others = owners.filter(|owner| *owner != own);
             match is_drawn {
                 _ if parent.volume().is_some() => true,

@@ -25,7 +25,7 @@ const RETURN_COMMANDS_MAX: usize = 16;
 impl FileStateMachine {
     pub(super) fn propose_for_leader(&mut self, kind: CommandKind) {
         if let CommandKind::Groups(GroupCommand::Resolve(resolution)) = &kind {
-            let items = self.group.state.intent_items(resolution.intent);
+            let items = self.group.state.transactions.intent_items(resolution.intent);
             match resolution.commit {
                 Some(_) => self.leasing.table.end_withholding(items),
                 None => self.leasing.table.yield_after_abort(items, self.group.now()),
@@ -121,7 +121,7 @@ impl FileStateMachine {
         let state = &self.group.state;
         let arriving = prepare.items.iter().filter_map(|item| match &item.aspect {
             Aspect::Name(name) => {
-                Some(state.find(item.inode, name).ok()?.1).filter(|inode| !state.owns(*inode))
+                Some(state.find(item.inode, name).ok()?.1).filter(|inode| !state.layout.owns(*inode))
             }
             _ => None,
         });

@@ -20,8 +20,8 @@ impl FileStateMachine {
     /// The query of a read whose result a transaction may have changed already.
     pub(crate) fn query_under_intent(&self, read: &mut PendingRead) -> Option<(Caller, Query)> {
         let state = &self.group.state;
-        state.intents().next()?;
-        if self.confine_read(read).is_some() || !state.has_session(read.session) {
+        state.transactions.intents().next()?;
+        if self.confine_read(read).is_some() || !state.sessions.contains(read.session) {
             return None;
         }
         let (caller, query) = match &read.request {
@@ -52,7 +52,7 @@ impl FileStateMachine {
     pub(super) fn answer_waiting_read(&mut self, id: u64, result: Result<(Outcome, u64), Obstacle>) {
         let Some(WaitingRead { mut read, applied }) = self.transactions.reads.remove(&id) else { return };
         let result = match result {
-            Ok(_) if !self.group.state.has_session(read.session) => ReadReply::UnknownSession,
+            Ok(_) if !self.group.state.sessions.contains(read.session) => ReadReply::UnknownSession,
             // The directory may have left the export meanwhile.
             Ok((outcome, index)) => self.confine_read(&mut read).unwrap_or(ReadReply::Outcome(
                 outcome,

@@ -38,7 +38,7 @@ impl Oracle {
                 // Any unused id is right, so the oracle takes the group's.
                 if let (Op::Mkdir { .. } | Op::Create { .. }, Ok(Answer::Attr(attr))) = (&*op, outcome) {
                     let id = attr.inode;
-                    self.state.counters.insert(id.birth_slot().get(), Counter(id.counter()));
+                    self.state.namespace.set_counter(id.birth_slot().get(), id.counter());
                     let chosen = Plan { new_inode: Some(id), ..Plan::default() };
                     *plan = matches!(op, Op::Mkdir { .. }).then(|| Box::new(chosen));
                 }
@@ -82,16 +82,24 @@ impl Oracle {
 
     /// Checks that the groups together have the oracle's records, including times, versions and cookies.
     pub(super) fn compare(&self, groups: &[&State]) -> Result<(), String> {
-        let sums = |state: &State| [state.entries.sum(), state.orphans.sum(), state.acls.sum()];
+        let sums = |state: &State| {
+            [state.namespace.entries().sum(), state.namespace.orphans().sum(), state.namespace.acls().sum()]
+        };
         // A file's record may point to any of its directories, so the hashes of equal inodes can differ.
         let inodes = |state: &State| {
-            Vec::from_iter(state.attrs().map(|attr| (state.recorded_parent(attr.inode), attr)))
+            Vec::from_iter(
+                state.namespace.attrs().map(|attr| (state.namespace.recorded_parent(attr.inode), attr)),
+            )
         };
         let union = union(groups)?;
         if sums(&union) == sums(&self.state) && inodes(&union) == inodes(&self.state) {
             return Ok(());
         }
-        let first = union.attrs().zip(self.state.attrs()).find(|(actual, expected)| actual != expected);
+        let first = union
+            .namespace
+            .attrs()
+            .zip(self.state.namespace.attrs())
+            .find(|(actual, expected)| actual != expected);
         Err(format!("the groups differ from the oracle: {first:?}"))
     }
 }

@@ -49,14 +49,14 @@ fn chain(state: &mut State, depth: usize) -> Vec<InodeId> {
 }
 
 fn foreign_file(state: &State) -> InodeId {
-    let slot = (0..SLOTS).filter_map(Slot::new).find(|slot| !state.owns_slot(*slot)).unwrap();
+    let slot = (0..SLOTS).filter_map(Slot::new).find(|slot| !state.layout.owns_slot(*slot)).unwrap();
     InodeId::new(0, IdKind::File, slot, 2).unwrap()
 }
 
 #[test]
 fn an_ended_session_does_not_return() {
     let mut state = group(2);
-    assert_eq!(state.sessions_count(), 0, "only the root group opens sessions");
+    assert_eq!(state.sessions.count(), 0, "only the root group opens sessions");
     let mut apply = |command| apply_next(&mut state, CommandKind::Groups(command));
     let register = |id, map_index| GroupCommand::RegisterSession {
         session: SessionId(id),
@@ -70,7 +70,7 @@ fn an_ended_session_does_not_return() {
     apply(GroupCommand::EndSessions { sessions: vec![], map_index: 3 });
     assert_ne!(apply(register(5, 10)), Reply::Done);
     assert_eq!(apply(register(6, 12)), Reply::Done);
-    assert_eq!((check(&state), state.caching_sessions().count()), (Ok(()), 1));
+    assert_eq!((check(&state), state.sessions.caching().count()), (Ok(()), 1));
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn a_prepare_waits_for_an_older_intent_only_if_its_outcome_is_known() {
     });
     let transaction = older.call.transaction;
     apply_next(&mut state, CommandKind::Groups(GroupCommand::Prepare(older)));
-    let intent = IntentId { group: state.group(), index: state.applied() };
+    let intent = IntentId { group: state.layout.group(), index: state.applied() };
     let abort = Resolution { transaction, intent, commit: None };
     let resolve = CommandKind::Groups(GroupCommand::Resolve(abort.clone()));
 
@@ -210,7 +210,7 @@ fn committed_removal() -> (State, InodeId, Resolution) {
     let prepare = prepare_of(file);
     let transaction = prepare.call.transaction;
     apply_next(&mut participant, CommandKind::Groups(GroupCommand::Prepare(prepare)));
-    let intent = IntentId { group: participant.group(), index: participant.applied() };
+    let intent = IntentId { group: participant.layout.group(), index: participant.applied() };
     let commit = Some(unlinking(transaction, file));
     (participant, file, Resolution { transaction, intent, commit })
 }

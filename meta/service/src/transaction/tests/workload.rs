@@ -63,7 +63,7 @@ impl Workload {
         rng: &mut impl Rng,
     ) -> Option<(Caller, Step)> {
         let step = self.steps.get_mut(if self.is_set_up { session.0 as usize } else { 0 })?.pop()?;
-        let entry = |word: &str| state.names().find(|(_, name, _)| *name == word.as_bytes());
+        let entry = |word: &str| state.namespace.names().find(|(_, name, _)| *name == word.as_bytes());
         let inode = |word| entry(word).map_or(InodeId::ROOT, |(_, _, inode)| inode);
         let parent = |word| entry(word).map_or(InodeId::ROOT, |(parent, ..)| parent);
         let step = match Vec::from_iter(step.split(' '))[..] {
@@ -133,7 +133,7 @@ impl<R: Rng> Draw<'_, R> {
             5 => rename((parent, name), self.entry(), mode),
             6 => rename((parent, name), self.entry(), RenameMode::Exchange),
             7 => self.change_of(inode),
-            8 => return Step::Collect(self.state.orphans_from(None).next().unwrap_or(inode)),
+            8 => return Step::Collect(self.state.namespace.orphans_from(None).next().unwrap_or(inode)),
             _ => {
                 return Step::Read(match self.rng.below(6) {
                     0 => Query::GetAttr { inode },
@@ -167,8 +167,9 @@ impl<R: Rng> Draw<'_, R> {
     }
 
     fn file(&mut self) -> Option<InodeId> {
-        let files =
-            Vec::from_iter(self.state.attrs().map(|attr| attr.inode).filter(|id| id.kind() == IdKind::File));
+        let files = Vec::from_iter(
+            self.state.namespace.attrs().map(|attr| attr.inode).filter(|id| id.kind() == IdKind::File),
+        );
         (!files.is_empty()).then(|| *self.rng.pick(&files))
     }
 
@@ -179,7 +180,12 @@ impl<R: Rng> Draw<'_, R> {
         let mut names: Vec<_> =
             ops.flat_map(Op::names).flatten().map(|(id, name)| (id, name.clone())).collect();
         if names.is_empty() || self.rng.below(3) > 0 {
-            names = self.state.names().map(|(id, name, _)| (id, Name::new(name.to_vec()).unwrap())).collect();
+            names = self
+                .state
+                .namespace
+                .names()
+                .map(|(id, name, _)| (id, Name::new(name.to_vec()).unwrap()))
+                .collect();
         }
         if names.is_empty() { self.place() } else { self.rng.pick(&names).clone() }
     }
@@ -187,7 +193,7 @@ impl<R: Rng> Draw<'_, R> {
     /// A name in any directory, which is likely to be free.
     fn place(&mut self) -> (InodeId, Name) {
         let directories =
-            self.state.attrs().map(|attr| attr.inode).filter(|id| id.kind() == IdKind::Directory);
+            self.state.namespace.attrs().map(|attr| attr.inode).filter(|id| id.kind() == IdKind::Directory);
         (
             *self.rng.pick(&Vec::from_iter(directories)),
             name(self.rng.pick::<&str>(&["a", "b", "c", "d", "e"])),

@@ -127,7 +127,7 @@ impl World {
             let timers = self
                 .groups
                 .iter()
-                .filter_map(|group| Some((group.leader.as_ref()?.due()?, group.state.group())));
+                .filter_map(|group| Some((group.leader.as_ref()?.due()?, group.state.layout.group())));
             let (timer, next) = (timers.min(), self.events.first_key_value().map(|((at, _), _)| *at));
             if let Some((due, group)) = timer.filter(|(due, _)| next.is_none_or(|next| *due < next)) {
                 self.now = self.now.max(due);
@@ -145,8 +145,8 @@ impl World {
     fn check_end(&self) -> Result<(), String> {
         for Group { state, .. } in &self.groups {
             check(state)?;
-            if state.intents().count() + state.commit_records().count() > 0 {
-                return Err(format!("{} keeps an intent or a commit record", state.group()));
+            if state.transactions.intents().count() + state.transactions.commit_records().count() > 0 {
+                return Err(format!("{} keeps an intent or a commit record", state.layout.group()));
             }
         }
         self.check_union()
@@ -232,11 +232,11 @@ impl World {
             Step::Collect(orphan) => orphan.slot(),
         };
         let Some(group) =
-            self.groups.iter().find(|group| group.state.owns_slot(slot) && group.leader.is_some())
+            self.groups.iter().find(|group| group.state.layout.owns_slot(slot) && group.leader.is_some())
         else {
             return Ok(());
         };
-        let (id, state) = (group.state.group(), &group.state);
+        let (id, state) = (group.state.layout.group(), &group.state);
         match step {
             Step::Change(op) => {
                 let is_planned = needs_leader(state, &op);
@@ -342,9 +342,9 @@ impl World {
         )
         .unwrap();
         let state = &mut self.groups[id.0 as usize - 1].state;
-        let (index, records) = (state.applied() + 1, state.commit_records.len());
+        let (index, records) = (state.applied() + 1, state.transactions.commit_records_table().len());
         let reply = apply_in_term(state, (index, term), &command).reply;
-        self.transactions += u64::from(state.commit_records.len() > records);
+        self.transactions += u64::from(state.transactions.commit_records_table().len() > records);
         self.oracle.applied(state, &command, &reply)?;
         if self.is_thorough {
             check(state)?;

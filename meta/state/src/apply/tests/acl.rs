@@ -75,7 +75,7 @@ fn acls_are_inherited_survive_an_image_and_go_with_their_inodes() {
     let (parent, name) = super::script::resolve(&shard, "/d/e/f").unwrap();
     shard.run(9, Op::Unlink { parent, name, expected: None }).unwrap();
     shard.collect();
-    assert_eq!(shard.state.acls.len(), 3);
+    assert_eq!(shard.state.namespace.acls.len(), 3);
 }
 
 #[test]
@@ -83,5 +83,5 @@ fn an_acl_that_equals_a_mode_is_not_stored() {
     let script =
         "create /f\nsetfacl /f u::6,u:5:7,g::4,m::7,o::0\nsetfacl /f u::6,g::4,o::0\nstat /f mode=640";
     let shard = run_with(StateConfig::default(), script);
-    assert_eq!((shard.state.acls.len(), walk(&shard, "/f").unwrap().acls), (0, AclSummary::NONE));
+    assert_eq!((shard.state.namespace.acls.len(), walk(&shard, "/f").unwrap().acls), (0, AclSummary::NONE));
 }

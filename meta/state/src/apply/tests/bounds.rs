@@ -19,9 +19,9 @@ impl Shard {
     pub(super) fn delete_all(&mut self) -> usize {
         let mut commands = 0;
         while self.state.has_cuts() {
-            let before = self.state.extents_count();
+            let before = self.state.data.extents_count();
             assert_eq!(self.apply(1, CommandKind::DeleteCut { first: None }).reply, Reply::Done);
-            let deleted = before - self.state.extents_count();
+            let deleted = before - self.state.data.extents_count();
             assert!(deleted <= self.deleted_max as usize, "{deleted} at once");
             assert_eq!(check(&self.state), Ok(()));
             commands += 1;
@@ -61,11 +61,11 @@ fn extents_of_a_removed_file_are_deleted_incrementally() {
     }
     shard.collect();
     assert_eq!((shard.state.attr(file), shard.state.attr(other)), (None, None));
-    assert_eq!((shard.state.extents().count(), shard.state.extents_count()), (0, 30));
+    assert_eq!((shard.state.extents().count(), shard.state.data.extents_count()), (0, 30));
     assert_eq!(shard.state.slice_state(slice), SliceState::Live, "hidden extents still refer to the slice");
     assert_eq!(shard.delete_all(), 4);
     assert_eq!(shard.state.slice_state(slice), SliceState::Garbage);
-    assert_eq!(shard.state.extents_count(), 0);
+    assert_eq!(shard.state.data.extents_count(), 0);
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn a_truncated_range_can_be_rewritten_before_its_deletion() {
     let layout = shard.layout(file);
     assert!(layout.ends_with("81920..86016=x2+0 122885..122895=x3+0"), "{layout}");
     assert!(shard.delete_all() > 4);
-    assert_eq!((shard.layout(file), shard.state.extents_count()), (layout, 13));
+    assert_eq!((shard.layout(file), shard.state.data.extents_count()), (layout, 13));
     shard.truncate(file, 0).unwrap();
     shard.delete_all();
     assert_eq!(shard.state.slice_state(old), SliceState::Garbage);
@@ -94,16 +94,16 @@ fn a_write_covers_any_number_of_extents() {
     let layout =
         format!("0..2048=x1+{} 2048..403456=x2+0 403456..405504=x1+6144 405504..409600=x1+0", 99 * PAGE);
     assert_eq!((shard.layout(file), attr(shard.truncate(file, 100 * PAGE)).blocks), (layout.clone(), 800));
-    assert!(shard.state.extents_count() > 90);
+    assert!(shard.state.data.extents_count() > 90);
     // Write into the new extent before the extents under it are all deleted.
     shard.write(file, 50 * PAGE, 1);
     assert_eq!(shard.state.slice_state(new), SliceState::Live);
     shard.delete_all();
-    assert_eq!(shard.state.extents_count(), 6);
+    assert_eq!(shard.state.data.extents_count(), 6);
     assert_eq!(shard.state.slice_state(old), SliceState::Live);
     shard.write(file, 0, CHUNK_BYTES.min(4 << 20) as u32);
     shard.delete_all();
-    assert_eq!((shard.state.extents_count(), shard.state.slice_state(old)), (1, SliceState::Garbage));
+    assert_eq!((shard.state.data.extents_count(), shard.state.slice_state(old)), (1, SliceState::Garbage));
 }
 
 #[test]
@@ -114,16 +114,16 @@ fn writes_to_a_file_with_many_cuts_wait_for_deletion() {
     for page in [50, 40, 30, 20] {
         shard.write(file, page * PAGE, 9);
     }
-    assert!(shard.state.extents_count() < 60, "writes waited until some were deleted");
+    assert!(shard.state.data.extents_count() < 60, "writes waited until some were deleted");
     shard.run(2, Op::Unlink { parent: InodeId::ROOT, name: named("f"), expected: None }).unwrap();
     let (other, _) = shard.scattered("g", 9);
     shard.run(2, Op::Unlink { parent: InodeId::ROOT, name: named("g"), expected: None }).unwrap();
-    while shard.state.is_orphan(file) || shard.state.is_orphan(other) {
+    while shard.state.namespace.is_orphan(file) || shard.state.namespace.is_orphan(other) {
         shard.apply(3, CommandKind::Collect { orphans: vec![other, file] });
         assert_eq!(check(&shard.state), Ok(()));
     }
     shard.delete_all();
-    assert_eq!(shard.state.extents_count(), 0);
+    assert_eq!(shard.state.data.extents_count(), 0);
 }
 
 /// A write waits for the cuts of its own file only, however much was removed before.
@@ -140,7 +140,7 @@ fn cuts_that_block_a_write_are_deleted_first() {
         shard.apply(3, CommandKind::DeleteCut { first: Some(file) });
         assert_eq!(check(&shard.state), Ok(()));
     }
-    assert_eq!((shard.state.slice_state(old), shard.state.extents_count()), (SliceState::Garbage, 86));
+    assert_eq!((shard.state.slice_state(old), shard.state.data.extents_count()), (SliceState::Garbage, 86));
     assert_eq!(shard.delete_all(), 9);
 }
 

@@ -210,9 +210,9 @@ fn deleting_a_file_frees_its_extents_and_slices() {
     assert_eq!(shard.state.slice_state(slice), SliceState::Live, "a client may have it open");
     assert_eq!(shard.map(file, 0, 9).0.links, 0);
     shard.collect();
-    assert_eq!(shard.state.garbage().count(), 2);
+    assert_eq!(shard.state.data.garbage().count(), 2);
     assert_eq!(shard.state.extents().count(), 0);
-    let slices: Vec<SliceId> = shard.state.garbage().map(|(slice, _)| slice).collect();
+    let slices: Vec<SliceId> = shard.state.data.garbage().map(|(slice, _)| slice).collect();
     let forget = CommandKind::ForgetSlices { slices };
     shard.apply(4, forget.clone());
     assert_eq!(shard.state.slice_state(slice), SliceState::Forgotten);
@@ -331,7 +331,7 @@ fn extents_are_limited_per_commit_but_not_per_file() {
             shard.run_unchecked(2, Op::Commit { inode: file, slices, extents, mtime: WallTime(77), terms });
         }
     }
-    assert_eq!(shard.state.extents.len(), 4_000);
+    assert_eq!(shard.state.data.extents.len(), 4_000);
     let slice = shard.grant(file, 1);
     let extents =
         |count: u64| (0..count).map(|at| FileExtent { offset: at * 9, length: 3, slice, slice_offset: 0 });
@@ -443,7 +443,7 @@ fn move_part_is_a_compare_and_swap() {
     assert_eq!(shard.apply(1, moved(2, server(1), server(3))).reply, Reply::Refused(Refusal::Invalid));
     assert_eq!(shard.apply(1, moved(0, server(1), None)).reply, Reply::Done);
     assert_eq!(shard.apply(1, moved(0, None, server(3))).reply, Reply::Done);
-    assert_eq!(shard.state.slice(slice).unwrap().parts, [server(3), server(2)]);
+    assert_eq!(shard.state.data.slice(slice).unwrap().parts, [server(3), server(2)]);
     shard.truncate(file, 0).unwrap();
     assert_eq!(shard.apply(1, moved(0, server(3), server(4))).reply, conflict);
     assert_eq!(check(&shard.state), Ok(()));
@@ -461,7 +461,7 @@ fn chunk_servers_register_and_retire() {
     };
     assert_eq!(shard.apply(1, register(4, "a:1", "")).reply, Reply::Done);
     assert_eq!(shard.apply(1, register(4, "a:2", "left")).reply, Reply::Done);
-    let record = shard.state.chunk_server(ServerId(4)).unwrap();
+    let record = shard.state.disks.get(ServerId(4)).unwrap();
     assert_eq!((&*record.address, &*record.rack), ("a:2", "left"));
     let long = "x".repeat(201);
     for invalid in
@@ -473,7 +473,7 @@ fn chunk_servers_register_and_retire() {
         1,
         CommandKind::ServerMode { server: ServerId(4), change: crate::command::ModeChange::RetireByForce },
     );
-    assert_eq!(shard.state.chunk_servers().count(), 0);
+    assert_eq!(shard.state.disks.all().count(), 0);
 }
 
 /// Maps each byte of a file to its slice and slice offset.
@@ -567,7 +567,7 @@ fn random_operations_match_a_per_byte_model() {
         }
         shard.delete_all();
         compare(&shard, file, &bytes, (0, 2 * CHUNK_BYTES));
-        let live = shard.state.slices_from(None).count();
+        let live = shard.state.data.slices_from(None).count();
         let seen: std::collections::BTreeSet<SliceId> =
             bytes.bytes.values().map(|(slice, _)| *slice).collect();
         assert_eq!(live, seen.len(), "seed {seed}");

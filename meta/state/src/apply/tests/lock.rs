@@ -74,7 +74,7 @@ impl File {
     }
 
     fn count(&self) -> usize {
-        self.shard.state.locks().count()
+        self.shard.state.locks.all().count()
     }
 }
 
@@ -182,7 +182,7 @@ fn random_locks_match_a_per_byte_model() {
             }
         }
         let mut held = LockModel::new();
-        for (_, session, lock) in file.shard.state.locks() {
+        for (_, session, lock) in file.shard.state.locks.all() {
             let of = file.sessions.iter().position(|one| *one == session).unwrap();
             let range = lock.held.range;
             held.extend(

@@ -98,9 +98,9 @@ fn a_file_with_many_links_is_recounted_in_bounded_steps() {
                 );
             }
         }
-        assert!(!shard.state.recounts.is_empty());
+        assert!(!shard.state.quotas.recounts.is_empty());
         (0..10).for_each(|_| shard.run_unchecked(0, unlink(InodeId::ROOT)));
-        assert!(shard.state.recounts.is_empty());
+        assert!(shard.state.quotas.recounts.is_empty());
         assert_eq!((shard.state.totals(parents[100]).bytes, check(&shard.state)), (14, Ok(())));
     }
 }
@@ -136,7 +136,8 @@ fn use_follows_moved_directories_and_changed_quotas() {
 
 fn random_op(rng: &mut impl Rng, state: &State) -> Op {
     let mut pick = |kind| {
-        let all: Vec<_> = state.attrs().map(|attr| attr.inode).filter(|inode| inode.kind() == kind).collect();
+        let all: Vec<_> =
+            state.namespace.attrs().map(|attr| attr.inode).filter(|inode| inode.kind() == kind).collect();
         all.get(rng.below(all.len().max(1) as u64) as usize).copied().unwrap_or(InodeId::ROOT)
     };
     let (parent, target_parent, inode) =
@@ -197,7 +198,7 @@ fn the_slices_of_a_refused_commit_can_be_freed() {
     assert_eq!(shard.commit(file, vec![stored(slice, 11)], vec![extent]), Err(Refusal::QuotaExceeded));
     assert_eq!(shard.state.slice_state(slice), SliceState::Pending(shard.session));
     shard.run(3, Op::AbandonSlices { slices: vec![slice] }).unwrap();
-    assert_eq!((shard.state.slice_state(slice), shard.state.usage().stored), (SliceState::Forgotten, 0));
+    assert_eq!((shard.state.slice_state(slice), shard.state.data.usage().stored), (SliceState::Forgotten, 0));
 }
 
 #[test]
@@ -309,9 +310,9 @@ fn an_orphan_outlives_its_directories_and_their_quotas() {
     let inode = shard.opened.unwrap();
     let results = [9, 8].map(|size| shard.run(99, Op::Lengthen { inode, size }).err());
     assert_eq!(results, [Some(Refusal::QuotaExceeded), None]);
-    assert_eq!(shard.state.removed_directories.len(), 2);
+    assert_eq!(shard.state.quotas.removed_directories.len(), 2);
     shard.collect();
-    assert!(shard.state.removed_directories.is_empty());
+    assert!(shard.state.quotas.removed_directories.is_empty());
     let inode = walk(&shard, "/moved/g").unwrap().inode;
     shard.run(99, Op::Lengthen { inode, size: 10 }).unwrap();
 }
@@ -327,7 +328,10 @@ fn a_soft_limit_holds_when_its_grace_period_has_ended() {
         assert!(allows(&mut shard, 16, Op::Rmdir { parent: InodeId::ROOT, name: Name::new(name).unwrap() }));
     }
     assert!(allows(&mut shard, 17, mkdir(InodeId::ROOT, 17)));
-    assert_eq!(shard.state.quota(InodeId::ROOT).unwrap().inodes_grace_end, Some(WallTime(27_000_000_000)));
+    assert_eq!(
+        shard.state.quotas.get(InodeId::ROOT).unwrap().inodes_grace_end,
+        Some(WallTime(27_000_000_000))
+    );
 }
 
 #[test]
@@ -347,7 +351,7 @@ fn totals_are_exact_while_a_deep_tree_is_partly_propagated() {
     for depth in 0..1_500 {
         chain.push(add_directory(&mut shard, chain[depth], 0));
     }
-    assert!(!shard.state.totals.is_empty() && !shard.state.unpropagated.is_empty());
+    assert!(!shard.state.quotas.totals.is_empty() && !shard.state.quotas.unpropagated.is_empty());
     for state in [&shard.state, &restore(image(&shard.state)).unwrap()] {
         assert_eq!(check(state), Ok(()));
         for depth in [0, 700, 1_499] {
@@ -379,7 +383,7 @@ fn an_unnamed_file_is_limited_like_an_orphan_until_its_only_link() {
     shard.run(9, create.clone()).unwrap();
     assert_eq!(shard.run(9, create), Err(Refusal::QuotaExceeded));
     shard.state = restore(image(&shard.state)).unwrap();
-    let inode = shard.state.orphans_from(None).next().unwrap();
+    let inode = shard.state.namespace.orphans_from(None).next().unwrap();
     let results = [11, 7].map(|size| shard.run(9, Op::Lengthen { inode, size }).err());
     assert_eq!(results, [Some(Refusal::QuotaExceeded), None]);
     shard.run(9, link(inode, parent)).unwrap();

@@ -79,7 +79,7 @@ fn compare(shard: &Shard, model: &Model, inodes: &mut BTreeMap<u64, InodeId>) {
             assert_eq!(names(shard, path).len(), children, "{path}");
         }
     }
-    assert_eq!(shard.state.inodes_count(), seen.len() + 1 + shard.state.orphans_from(None).count());
+    assert_eq!(shard.state.inodes_count(), seen.len() + 1 + shard.state.namespace.orphans_from(None).count());
 }
 
 #[test]

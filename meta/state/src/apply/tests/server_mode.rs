@@ -86,7 +86,7 @@ fn a_late_countdown_does_not_shorten_a_new_maintenance_period() {
     let current = end(&shard);
     assert_eq!(shard.change_mode(1, late), CONFLICT);
     assert_eq!(shard.change_mode(1, current), Reply::Done);
-    assert_eq!(shard.state.server_modes().count(), 0);
+    assert_eq!(shard.state.disks.modes().count(), 0);
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn modes_survive_an_image() {
     shard.change_mode(2, ModeChange::Drain(Drain::IgnoreRacks));
     shard.change_mode(2, ModeChange::Maintain { duration_ms: 9_000 });
     shard.change_mode(3, ModeChange::RetireByForce);
-    let modes: Vec<(ServerId, ServerMode)> = shard.state.server_modes().collect();
+    let modes: Vec<(ServerId, ServerMode)> = shard.state.disks.modes().collect();
     let restored = image::restore(image::image(&shard.state)).unwrap();
-    assert_eq!((modes.len(), restored.server_modes().collect::<Vec<_>>()), (3, modes));
+    assert_eq!((modes.len(), restored.disks.modes().collect::<Vec<_>>()), (3, modes));
 }

@@ -62,7 +62,7 @@ fn requests_may_arrive_in_any_order_within_the_window() {
     assert_eq!(shard.apply(1, request(session, 2, 1, create("b"))).reply, Reply::AnswerGone);
     assert_eq!(shard.apply(1, request(session, 1, 1, create("a"))).reply, Reply::AnswerGone);
     assert_eq!(shard.apply(1, request(session, 0, 0, create("z"))).reply, Reply::AnswerGone);
-    assert_eq!(shard.state.answers.len(), 3);
+    assert_eq!(shard.state.sessions.answers.len(), 3);
     assert_eq!(check(&shard.state), Ok(()));
 }
 
@@ -77,7 +77,7 @@ fn a_low_water_mark_above_the_sequence_changes_nothing() {
     // `u64::MAX` is a valid sequence.
     let reply = shard.apply(1, request(session, u64::MAX, u64::MAX, create("c"))).reply;
     assert!(matches!(reply, Reply::Outcome { outcome: Ok(_), .. }));
-    assert_eq!(shard.state.answers.len(), 1);
+    assert_eq!(shard.state.sessions.answers.len(), 1);
     assert_eq!(check(&shard.state), Ok(()));
 }
 
@@ -96,7 +96,7 @@ fn sessions_open_once_and_end_permanently() {
     shard.apply(2, request(second, 1, 1, create("a")));
     let closed = shard.apply(2, CommandKind::CloseSession { session: second });
     assert_eq!((closed.reply, closed.effects), (Reply::Done, vec![Effect::SessionEnded(second)]));
-    assert_eq!(shard.state.answers.len(), 0);
+    assert_eq!(shard.state.sessions.answers.len(), 0);
     for _ in 0..2 {
         assert_eq!(shard.apply(3, request(second, 1, 1, create("a"))).reply, Reply::UnknownSession);
     }

@@ -113,5 +113,5 @@ fn size_limits_are_enforced() {
     let (parent, file_name) = (InodeId::ROOT, Name::new(&b"f"[..]).unwrap());
     file.shard.run(9, Op::Unlink { parent, name: file_name, expected: None }).unwrap();
     file.shard.collect();
-    assert_eq!(file.shard.state.xattrs.len(), 0, "attributes are deleted with the file");
+    assert_eq!(file.shard.state.namespace.xattrs.len(), 0, "attributes are deleted with the file");
 }

@@ -59,9 +59,9 @@ fn a_point_begins_only_when_it_is_due_and_changes_no_contents() {
     assert_eq!([0, 9, 10].map(|minute| take(&mut state, minute).is_some()), [true, false, true]);
     let running = begin(&mut state, 20).unwrap();
     assert_eq!(step(&mut state, 30, PointCommand::Begin { is_early: true }), None);
-    assert_eq!([20, 21].map(|minute| state.abandoned_point(at(minute))), [None, Some(running)]);
+    assert_eq!([20, 21].map(|minute| state.backups.abandoned_point(at(minute))), [None, Some(running)]);
     assert_eq!(step(&mut state, 20, PointCommand::Release { before: running }), None);
-    assert_eq!((state.points().count(), state.contents_hash()), (2, contents));
+    assert_eq!((state.backups.points().count(), state.contents_hash()), (2, contents));
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn points_and_backups_hold_data_apart() {
         overwrite(&mut state, file);
         take(&mut state, minute).unwrap();
     }
-    assert_eq!((state.running_backup(), state.points().count()), (Some(index), 7));
+    assert_eq!((state.backups.running(), state.backups.points().count()), (Some(index), 7));
     overwrite(&mut state, file);
     assert_eq!(needed_slices(&mut state), 8);
     apply_next(&mut state, CommandKind::Backup(BackupCommand::Confirm { index }));
@@ -95,6 +95,6 @@ fn a_restored_point_leaves_no_hold_behind() {
     let number = begin(&mut state, 10).unwrap();
     let copy = GroupCopy { state, term: 1, backup: Some((number, at(10))), source: String::new() };
     let root = &regroup(vec![copy], Some(1), WallTime(NOW * 1_000_000_000)).unwrap().states[0];
-    assert_eq!((root.held_count(), root.held_backups().backups.len()), (0, 0));
-    assert!(!root.may_delete_parts());
+    assert_eq!((root.data.held_count(), root.held_backups().backups.len()), (0, 0));
+    assert!(!root.backups.may_delete_parts());
 }

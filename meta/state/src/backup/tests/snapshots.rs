@@ -13,7 +13,7 @@ use mooseng_core::plant::with_bug;
 use mooseng_core::time::WallTime;
 
 fn take(state: &mut State) {
-    let after = state.catalog().last();
+    let after = state.snapshots.catalog().last();
     let number = SnapshotNumber(after.0 + 1);
     let name = name(&number.0.to_string());
     let request =
@@ -45,12 +45,15 @@ fn recover(root: &State, other: &State, outer: InodeId) -> State {
     let [root, _] = divide(root.clone(), &[outer.slot()].into());
     let [_, other] = divide(other.clone(), &[outer.slot()].into());
     let (mut new, _) = rebuild(&[&root, &other], 1, NOW + 1);
-    assert_eq!(new.dropped_snapshots.len() + new.states[0].catalog().count(), root.catalog().count());
+    assert_eq!(
+        new.dropped_snapshots.len() + new.states[0].snapshots.catalog().count(),
+        root.snapshots.catalog().count()
+    );
     new.states.remove(0)
 }
 
 fn numbers(state: &State) -> Vec<u32> {
-    state.catalog().all().map(|snapshot| snapshot.number.0).collect()
+    state.snapshots.catalog().all().map(|snapshot| snapshot.number.0).collect()
 }
 
 #[test]
@@ -82,7 +85,7 @@ fn an_older_catalog_loses_what_a_group_has_swept_and_repeats_no_number() {
         .map(|(until, needed_by)| (UndoKey { inode: inner, until: SnapshotNumber(until) }, needed_by));
     apply_next(&mut state, CommandKind::Undo(UndoCommand::Judge(verdicts.into())));
     let mut new = recover(&old, &state, outer);
-    assert_eq!(Vec::from_iter(new.all_undo_records().map(|(.., verdict)| verdict)), [Verdict::Unjudged]);
+    assert_eq!(Vec::from_iter(new.undo.all_records().map(|(.., verdict)| verdict)), [Verdict::Unjudged]);
     take(&mut new);
     assert_eq!(numbers(&new), [2, 4]);
 }
@@ -94,6 +97,8 @@ fn a_missing_slot_or_one_of_another_generation_costs_its_snapshots() {
     assert_eq!(rebuild(&[&root], 1, NOW).0.dropped_snapshots.len(), 1);
     let (new, _) = rebuild(&[&root, &other], 3, NOW);
     assert_eq!(numbers(&new.states[0]), [1]);
-    assert!(new.states.iter().all(|group| group.snapshot_numbers(None) == old.snapshot_numbers(None)));
+    assert!(
+        new.states.iter().all(|group| group.undo.snapshot_numbers(None) == old.undo.snapshot_numbers(None))
+    );
     assert_eq!(rebuild(&[&new.states[0], &root, &other], 1, NOW + 1).0.dropped_snapshots.len(), 1);
 }

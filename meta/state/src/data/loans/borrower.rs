@@ -2,7 +2,7 @@
 
 use super::{Borrowed, LoanReturn, LoanSerial, SharedSlice};
 use crate::data::recent::{FileChange, is_thinned};
-use crate::{SliceTime, State};
+use crate::{Backups, Data, Layout, Moves, Scalars, SliceTime, State};
 use mooseng_core::class::SliceFormat;
 use mooseng_core::id::{InodeId, SliceId, Slot};
 use mooseng_core::plant;
@@ -20,7 +20,7 @@ pub struct SliceUse {
     pub is_inline: bool,
 }
 
-impl State {
+impl Data {
     /// Describes a slice that this file refers to.
     pub fn slice_use(&self, inode: InodeId, slice: SliceId) -> Option<SliceUse> {
         if inode.slot() != slice.slot() {
@@ -43,23 +43,17 @@ impl State {
         })
     }
 
-    /// What a copy must know of a slice that this file refers to. `None` if it is inline.
-    pub(crate) fn shared_slice(&self, inode: InodeId, slice: SliceId) -> Option<SharedSlice> {
-        if inode.slot() != slice.slot() {
-            return self.borrowed.get(&(inode.slot(), slice)).map(|borrowed| borrowed.shared);
-        }
-        SharedSlice::of(self, slice)
-    }
-
-    /// The serial of the copy that is being applied.
-    pub(crate) fn loan_serial(&self, borrower: Slot) -> LoanSerial {
-        LoanSerial { epoch: self.ownership(borrower).epoch, index: self.applied() }
-    }
-
     /// Begins or renews a loan. The caller must add an extent, and pass the serial to the lender.
-    pub(crate) fn borrow_slice(&mut self, borrower: Slot, slice: SliceId, shared: SharedSlice) {
+    pub(crate) fn borrow_slice(
+        &mut self,
+        layout: &Layout,
+        scalars: &Scalars,
+        borrower: Slot,
+        slice: SliceId,
+        shared: SharedSlice,
+    ) {
         let key = (borrower, slice);
-        let serial = self.loan_serial(borrower);
+        let serial = LoanSerial::now(layout, scalars, borrower);
         self.returns.remove(&key);
         if self.borrowed.change(&key, |borrowed| borrowed.serial = serial).is_none() {
             self.borrowed.insert(key, Borrowed { serial, shared, extents: 0, referred: 0, is_mixed: false });
@@ -76,9 +70,9 @@ impl State {
     }
 
     /// Counts one extent less. The slot's last one frees or returns the slice.
-    pub(crate) fn uncount_extent(&mut self, inode: InodeId, slice: SliceId) {
+    pub(crate) fn uncount_extent(&mut self, backups: &Backups, inode: InodeId, slice: SliceId) {
         if inode.slot() == slice.slot() {
-            return self.release(slice);
+            return self.release(backups, slice);
         }
         let key = (inode.slot(), slice);
         let record = self.borrowed.change(&key, |borrowed| borrowed.extents -= 1).copied();
@@ -117,9 +111,19 @@ impl State {
         self.returns.get(&(returned.borrower, returned.slice)) == Some(&returned.serial)
     }
 
-    pub(crate) fn forget_return(&mut self, returned: &LoanReturn) {
-        if self.has_return(returned) && !self.is_frozen(returned.borrower) {
+    pub(crate) fn forget_return(&mut self, layout: &Layout, moves: &Moves, returned: &LoanReturn) {
+        if self.has_return(returned) && !moves.is_frozen(layout, returned.borrower) {
             self.returns.remove(&(returned.borrower, returned.slice));
         }
+    }
+}
+
+impl State {
+    /// What a copy must know of a slice that this file refers to. `None` if it is inline.
+    pub(crate) fn shared_slice(&self, inode: InodeId, slice: SliceId) -> Option<SharedSlice> {
+        if inode.slot() != slice.slot() {
+            return self.data.borrowed.get(&(inode.slot(), slice)).map(|borrowed| borrowed.shared);
+        }
+        SharedSlice::of(self, slice)
     }
 }

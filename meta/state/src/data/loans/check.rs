@@ -1,13 +1,13 @@
 //! Checks the invariants of loans: within one group, and between borrowers and lenders.
 
 use super::{Borrowed, Loan, LoanSerial, SharedSlice};
-use crate::{Defect, Item, State};
+use crate::{Data, Defect, Item, State, Transactions};
 use mooseng_core::id::{InodeId, SliceId, Slot};
 use std::collections::BTreeMap;
 
-impl State {
+impl Data {
     /// Checks that borrowers count their extents, and that loans count their intents.
-    pub(crate) fn check_loans(&self) -> Result<(), String> {
+    pub(crate) fn check_loans(&self, transactions: &Transactions) -> Result<(), String> {
         let mut counts: BTreeMap<(Slot, SliceId), (u32, u64)> = BTreeMap::new();
         for (inode, extent) in
             self.all_extents().filter(|(inode, extent)| inode.slot() != extent.slice.slot())
@@ -31,13 +31,13 @@ impl State {
             Some((slot, slice)) => {
                 Err(format!("slot {} refers to slice {slice}, but has not borrowed it", slot.get()))
             }
-            None => self.check_reservations(),
+            None => self.check_reservations(transactions),
         }
     }
 
-    fn check_reservations(&self) -> Result<(), String> {
+    fn check_reservations(&self, transactions: &Transactions) -> Result<(), String> {
         let mut reserved: BTreeMap<(SliceId, Slot), u32> = BTreeMap::new();
-        for key in self.intents().flat_map(|(_, intent)| &intent.items).flat_map(Item::loans) {
+        for key in transactions.intents().flat_map(|(_, intent)| &intent.items).flat_map(Item::loans) {
             *reserved.entry(key).or_default() += 1;
         }
         for (key @ (slice, _), loan) in self.loans.iter() {
@@ -67,12 +67,14 @@ pub(crate) struct LoanCheck {
 
 impl LoanCheck {
     pub(crate) fn add(&mut self, state: &State) {
-        for (&(slice, slot), loan) in state.loans.iter() {
+        for (&(slice, slot), loan) in state.data.loans.iter() {
             self.loans.insert((slice, slot), (*loan, SharedSlice::of(state, slice)));
         }
-        self.borrowed.extend(state.borrowed.iter().map(|(&(slot, slice), record)| ((slice, slot), *record)));
-        self.returns.extend(state.returns.iter().map(|(&(slot, slice), serial)| ((slice, slot), *serial)));
-        if !state.borrowed.is_empty() {
+        self.borrowed
+            .extend(state.data.borrowed.iter().map(|(&(slot, slice), record)| ((slice, slot), *record)));
+        self.returns
+            .extend(state.data.returns.iter().map(|(&(slot, slice), serial)| ((slice, slot), *serial)));
+        if !state.data.borrowed.is_empty() {
             let extents = state.extents().filter(|(inode, extent)| inode.slot() != extent.slice.slot());
             self.files.extend(extents.map(|(inode, extent)| ((extent.slice, inode.slot()), inode)));
         }
@@ -109,5 +111,5 @@ impl LoanCheck {
 pub fn loan_defects(states: &[&State]) -> Vec<Defect> {
     let mut check = LoanCheck::default();
     states.iter().for_each(|state| check.add(state));
-    check.defects(|slot| states.iter().any(|state| state.owns_slot(slot)))
+    check.defects(|slot| states.iter().any(|state| state.layout.owns_slot(slot)))
 }

@@ -1,7 +1,7 @@
 //! The lender's side of a loan. The slice stays live as long as the loan has a record.
 
 use super::{Loan, LoanReturn, LoanSerial};
-use crate::{Aspect, Item, State};
+use crate::{Aspect, Backups, Data, Item, State};
 use mooseng_core::id::{SliceId, Slot};
 use mooseng_core::{plant, probe};
 
@@ -16,7 +16,7 @@ impl Item {
     }
 }
 
-impl State {
+impl Data {
     /// The slice and the borrower of each loan from this group's slots.
     pub fn loans(&self) -> impl Iterator<Item = (SliceId, Slot)> {
         self.loans.iter().map(|(key, _)| *key)
@@ -28,48 +28,24 @@ impl State {
             && !self.is_held(self.stored_id(slice))
     }
 
-    pub(crate) fn reserve_loans(&mut self, items: &[Item]) {
+    pub(crate) fn reserve_loans(&mut self, backups: &Backups, items: &[Item]) {
         for (slice, borrower) in items.iter().flat_map(Item::loans) {
-            self.change_loan(slice, borrower, |loan| loan.reservations += 1);
+            self.change_loan(backups, slice, borrower, |loan| loan.reservations += 1);
         }
     }
 
-    pub(crate) fn end_reservations(&mut self, items: &[Item]) {
+    pub(crate) fn end_reservations(&mut self, backups: &Backups, items: &[Item]) {
         for (slice, borrower) in items.iter().flat_map(Item::loans) {
-            self.change_loan(slice, borrower, |loan| loan.reservations = loan.reservations.saturating_sub(1));
+            self.change_loan(backups, slice, borrower, |loan| {
+                loan.reservations = loan.reservations.saturating_sub(1)
+            });
         }
     }
 
     /// Records a committed copy. Those of one borrower may be resolved in any order.
-    pub(crate) fn grant_loans(&mut self, item: &Item, serial: LoanSerial) {
+    pub(crate) fn grant_loans(&mut self, backups: &Backups, item: &Item, serial: LoanSerial) {
         for (slice, borrower) in item.loans() {
-            self.change_loan(slice, borrower, |loan| loan.serial = loan.serial.max(Some(serial)));
-        }
-    }
-
-    /// Must the borrower repeat this return later? An intent may stand for the copy that it names, or for a later one.
-    pub fn defers_return(&self, returned: &LoanReturn) -> bool {
-        let is_reserved = self.loan_of(returned).is_some_and(|loan| loan.reservations > 0);
-        let slot = returned.slice.slot();
-        !self.owns_slot(slot)
-            || self.is_frozen(slot)
-            || plant!("return-overtakes-its-loan", is_reserved, false)
-    }
-
-    /// May the borrower forget this return? The state must have applied an entry that was proposed after it arrived.
-    pub fn has_accepted_return(&self, returned: &LoanReturn) -> bool {
-        !self.defers_return(returned)
-            && self.loan_of(returned).is_none_or(|loan| loan.serial != Some(returned.serial))
-    }
-
-    pub(crate) fn end_loan(&mut self, returned: &LoanReturn) {
-        let Some(loan) = self.loan_of(returned) else { return };
-        if self.defers_return(returned) {
-            return;
-        }
-        if plant!("late-return-ends-a-new-loan", loan.serial == Some(returned.serial), true) {
-            probe!("a loan ends");
-            self.change_loan(returned.slice, returned.borrower, |loan| loan.serial = None);
+            self.change_loan(backups, slice, borrower, |loan| loan.serial = loan.serial.max(Some(serial)));
         }
     }
 
@@ -78,7 +54,13 @@ impl State {
     }
 
     /// Changes a loan. It has a record, and a reference to its slice, while it has a serial or a reservation.
-    pub(super) fn change_loan(&mut self, slice: SliceId, borrower: Slot, change: impl FnOnce(&mut Loan)) {
+    pub(super) fn change_loan(
+        &mut self,
+        backups: &Backups,
+        slice: SliceId,
+        borrower: Slot,
+        change: impl FnOnce(&mut Loan),
+    ) {
         let Some(length) = self.resolve_record(slice).map(|live| live.plain_length) else { return };
         let key = (slice, borrower);
         let mut loan = self.loans.get(&key).copied().unwrap_or_default();
@@ -90,7 +72,7 @@ impl State {
             }
         } else if self.loans.remove(&key).is_some() {
             self.adjust_referred(slice, 0, length);
-            self.release(slice);
+            self.release(backups, slice);
         }
     }
 
@@ -98,5 +80,34 @@ impl State {
     pub(crate) fn count_loan(&mut self, slice: SliceId) {
         let length = self.resolve_record(slice).map_or(0, |live| live.plain_length);
         self.adjust_referred(slice, length, 0);
+    }
+}
+
+impl State {
+    /// Must the borrower repeat this return later? An intent may stand for the copy that it names, or for a later one.
+    pub fn defers_return(&self, returned: &LoanReturn) -> bool {
+        let is_reserved = self.data.loan_of(returned).is_some_and(|loan| loan.reservations > 0);
+        let slot = returned.slice.slot();
+        !self.layout.owns_slot(slot)
+            || self.moves.is_frozen(&self.layout, slot)
+            || plant!("return-overtakes-its-loan", is_reserved, false)
+    }
+
+    /// May the borrower forget this return? The state must have applied an entry that was proposed after it arrived.
+    pub fn has_accepted_return(&self, returned: &LoanReturn) -> bool {
+        !self.defers_return(returned)
+            && self.data.loan_of(returned).is_none_or(|loan| loan.serial != Some(returned.serial))
+    }
+
+    pub(crate) fn end_loan(&mut self, returned: &LoanReturn) {
+        let Some(loan) = self.data.loan_of(returned) else { return };
+        if self.defers_return(returned) {
+            return;
+        }
+        if plant!("late-return-ends-a-new-loan", loan.serial == Some(returned.serial), true) {
+            probe!("a loan ends");
+            self.data
+                .change_loan(&self.backups, returned.slice, returned.borrower, |loan| loan.serial = None);
+        }
     }
 }

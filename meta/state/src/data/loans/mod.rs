@@ -27,7 +27,7 @@ pub use check::loan_defects;
 pub use recount::recount_loans;
 
 use crate::store::field::keyed_records;
-use crate::{Live, SliceTime, State, fields};
+use crate::{Layout, Live, Scalars, SliceTime, State, fields};
 use mooseng_core::class::{SliceFormat, StorageClass};
 use mooseng_core::cross_checksum::SliceDigest;
 use mooseng_core::id::{SliceId, Slot};
@@ -38,6 +38,13 @@ use mooseng_core::key::WrappedKey;
 pub(crate) struct LoanSerial {
     epoch: u64,
     index: u64,
+}
+
+impl LoanSerial {
+    /// The serial of the copy that is being applied.
+    pub(crate) fn now(layout: &Layout, scalars: &Scalars, borrower: Slot) -> Self {
+        Self { epoch: layout.ownership(borrower).epoch, index: scalars.applied }
+    }
 }
 
 /// The lender's record. It counts as one extent that covers the whole slice.
@@ -99,10 +106,10 @@ keyed_records! {
 impl SharedSlice {
     /// `None` unless the state has the slice on chunk servers.
     fn of(state: &State, slice: SliceId) -> Option<Self> {
-        let stored_id = state.stored_id(slice);
-        let live = state.live.get(&stored_id).filter(|live| !live.is_inline())?;
+        let stored_id = state.data.stored_id(slice);
+        let live = state.data.live.get(&stored_id).filter(|live| !live.is_inline())?;
         let Live { plain_length, time, class, length, digest, .. } = *live;
-        let key = state.slice_keys.get(&stored_id).copied();
+        let key = state.data.slice_keys.get(&stored_id).copied();
         Some(Self { plain_length, format: live.format(), time, stored_id, class, length, digest, key })
     }
 

@@ -14,28 +14,33 @@ use std::collections::BTreeMap;
 pub fn recount_loans(states: &mut [State]) -> Vec<SliceId> {
     let mut needed: BTreeMap<(SliceId, Slot), SharedSlice> = BTreeMap::new();
     for state in &mut *states {
-        state.returns = Default::default();
-        for (key @ &(borrower, slice), borrowed) in state.borrowed.clone().iter() {
+        state.data.returns = Default::default();
+        for (key @ &(borrower, slice), borrowed) in state.data.borrowed.clone().iter() {
             // Epochs and log indexes may begin anew.
-            state.borrowed.change(key, |borrowed| borrowed.serial = LoanSerial::default());
+            state.data.borrowed.change(key, |borrowed| borrowed.serial = LoanSerial::default());
             needed.insert((slice, borrower), borrowed.shared);
         }
     }
     let mut unplaced = Vec::new();
     for (&(slice, borrower), shared) in &needed {
-        let Some(lender) = states.iter_mut().find(|state| state.owns_slot(slice.slot())) else { continue };
+        let Some(lender) = states.iter_mut().find(|state| state.layout.owns_slot(slice.slot())) else {
+            continue;
+        };
         let stored = shared.stored_id;
-        if !lender.may_borrow(slice) && !lender.live.contains(&stored) && !lender.garbage.contains(&stored) {
+        if !lender.data.may_borrow(slice)
+            && !lender.data.live.contains(&stored)
+            && !lender.data.garbage.contains(&stored)
+        {
             unplaced.push(stored);
         }
         lender.retain_slice(slice, *shared);
         let renewed = Loan { serial: Some(LoanSerial::default()), reservations: 0 };
-        lender.change_loan(slice, borrower, |loan| *loan = renewed);
-        lender.release(slice);
+        lender.data.change_loan(&lender.backups, slice, borrower, |loan| *loan = renewed);
+        lender.data.release(&lender.backups, slice);
     }
     for state in states {
-        for (slice, borrower) in Vec::from_iter(state.loans().filter(|key| !needed.contains_key(key))) {
-            state.change_loan(slice, borrower, |loan| *loan = Loan::default());
+        for (slice, borrower) in Vec::from_iter(state.data.loans().filter(|key| !needed.contains_key(key))) {
+            state.data.change_loan(&state.backups, slice, borrower, |loan| *loan = Loan::default());
         }
     }
     unplaced
@@ -44,22 +49,25 @@ pub fn recount_loans(states: &mut [State]) -> Vec<SliceId> {
 impl State {
     /// Gives the caller a reference to a slice at any stage of its life.
     fn retain_slice(&mut self, slice: SliceId, shared: SharedSlice) {
-        if self.may_borrow(slice) {
-            return self.add_ref(slice);
+        if self.data.may_borrow(slice) {
+            return self.data.add_ref(slice);
         }
         let SharedSlice { plain_length, format, time, stored_id, class, length, digest, key } = shared;
-        self.end_hold(stored_id);
-        let parts = match self.garbage.remove(&stored_id) {
+        self.data.end_hold(stored_id);
+        let parts = match self.data.garbage.remove(&stored_id) {
             Some(garbage) => garbage.servers.iter().collect(),
             None => vec![None; class.parts().into()],
         };
-        let next = self.next_slice_counter(slice.slot()).max(slice.max(stored_id).counter() + 1);
-        self.slice_counters.insert(slice.slot().get(), SliceCounter(next));
+        let next = self
+            .data
+            .next_slice_counter(&self.backups, &self.layout, slice.slot())
+            .max(slice.max(stored_id).counter() + 1);
+        self.data.slice_counters.insert(slice.slot().get(), SliceCounter(next));
         let stored = SliceInfo::stored(stored_id, class, length, parts);
         let key = key.map(SliceSecret::Wrapped);
         self.make_live_since(&SliceInfo { digest, plain_length, format, key, ..stored }, time);
         if stored_id != slice {
-            self.set_alias(slice, stored_id);
+            self.data.set_alias(slice, stored_id);
         }
     }
 }

@@ -43,7 +43,9 @@ fn attr_change(rng: &mut ChaCha8Rng) -> AttrChange {
 }
 
 fn draw(state: &State, session: SessionId, rng: &mut ChaCha8Rng, time: WallTime) -> LocalChange {
-    let directories = Vec::from_iter(state.delegations_of(session).filter(|held| !state.is_spare(*held)));
+    let directories = Vec::from_iter(
+        state.delegations.of_session(session).filter(|held| !state.delegations.is_spare(*held)),
+    );
     let [parent, target_parent] = [(); 2].map(|()| *rng.pick(&directories));
     let [name, target_name] = [(); 2].map(|()| name(NAMES[rng.below(4) as usize]));
     let inode = state.find(parent, &name).map_or(parent, |(_, inode)| inode);
@@ -97,7 +99,7 @@ fn draw(state: &State, session: SessionId, rng: &mut ChaCha8Rng, time: WallTime)
         }
     };
     let creates = matches!(op, Op::Create { .. } | Op::Symlink { .. } | Op::Mknod { .. });
-    let created = creates.then(|| state.delegations.get(&parent).unwrap().ids[0].first);
+    let created = creates.then(|| state.delegations.records.get(&parent).unwrap().ids[0].first);
     LocalChange { caller, time, action: LocalAction::Op { op, created } }
 }
 
@@ -109,7 +111,7 @@ pub(crate) fn compare(state: &mut State, session: SessionId, top: InodeId, seed:
     for step in 1..=STEPS {
         let mut change = draw(state, session, rng, WallTime(step));
         if step % 10 == 1 {
-            let unused = state.delegations_of(session).find(|held| state.is_spare(*held));
+            let unused = state.delegations.of_session(session).find(|held| state.delegations.is_spare(*held));
             let made = unused.unwrap_or_else(|| spare(state, session).directory);
             change.action = local(mkdir(top, "sub"), Some(made)).action;
             change.caller = Caller::ROOT;
@@ -173,5 +175,5 @@ fn predictions_are_exact_for_a_squashed_export() {
     let Reply::Session { session } = opened else { panic!("{opened:?}") };
     assert_eq!(delegate(&mut state, session, InodeId::ROOT).tenure, 0, "only root may write there");
     compare(&mut state, session, directory, 1);
-    assert_eq!(state.attrs().filter(|attr| attr.uid == 0).count(), 2, "root owns nothing new");
+    assert_eq!(state.namespace.attrs().filter(|attr| attr.uid == 0).count(), 2, "root owns nothing new");
 }

@@ -5,7 +5,7 @@ use crate::fixtures::slots::{SESSION, begin, conclude, edits, log};
 use crate::fixtures::{apply_next, name};
 use crate::quota::{BorderCommand, Delivery, Receipts, Restrictions, Shortage, check_sums};
 use crate::transaction::footprint::Footprint;
-use crate::{Age, CallId, Item, MoveOutcome, State, StateConfig, TransactionId, check, sessions};
+use crate::{Age, CallId, Item, MoveOutcome, State, StateConfig, TransactionId, check, hierarchy, sessions};
 use mooseng_core::id::{GroupId, IdKind, InodeId};
 use mooseng_core::namespace::{Answer, Caller, Limit, Name, Op, Outcome, QuotaLimits, Refusal};
 use mooseng_core::random::Rng;
@@ -112,7 +112,9 @@ impl World {
     }
 
     fn owner(&self, inode: InodeId) -> Option<usize> {
-        self.states.iter().position(|state| state.owns(inode) && !state.is_frozen(inode.slot()))
+        self.states
+            .iter()
+            .position(|state| state.layout.owns(inode) && !state.moves.is_frozen(&state.layout, inode.slot()))
     }
 
     fn log(&mut self, group: usize, command: BorderCommand) {
@@ -143,12 +145,12 @@ impl World {
     fn advance(&mut self, request: &mut Request) -> Option<()> {
         let own = self.owner(InodeId::unused_in(request.op.slot()))?;
         self.serial += 1;
-        let new = TransactionId { group: self.states[own].group(), term: 0, number: self.serial };
+        let new = TransactionId { group: self.states[own].layout.group(), term: 0, number: self.serial };
         let transaction = *request.plan.transaction.get_or_insert(new);
         let mut new_inode = None;
         if let (Op::Mkdir { .. }, None) = (&request.op, request.plan.new_inode) {
             let state = &self.states[request.placement];
-            let slot = state.owned_slots().find(|slot| !state.is_frozen(*slot))?;
+            let slot = state.owned_slots().find(|slot| !state.moves.is_frozen(&state.layout, *slot))?;
             let mut ids =
                 (self.serial * 100..).filter_map(|counter| InodeId::new(0, IdKind::Directory, slot, counter));
             new_inode = ids.find(|id| state.may_allocate(*id));
@@ -157,7 +159,7 @@ impl World {
         let Footprint { missing, local, .. } = loop {
             let footprint = Footprint::new(&self.states[own], &request.op, &request.plan);
             let Some(&directory) = footprint.unknown.first() else { break footprint };
-            let parent = self.states[self.owner(directory)?].recorded_parent(directory)?;
+            let parent = self.states[self.owner(directory)?].namespace.recorded_parent(directory)?;
             request.plan.parents.insert(directory, parent);
         };
         local.iter().try_for_each(|item| self.owner(item.inode).map(drop))?;
@@ -206,8 +208,8 @@ impl World {
         }
         let mut removed = Vec::new();
         for (directory, name) in op.names().into_iter().flatten() {
-            let mut state = self.states.iter().find(|state| state.owns(directory)).unwrap().clone();
-            for (intent, commit) in self.states.iter().flat_map(State::commit_records) {
+            let mut state = self.states.iter().find(|state| state.layout.owns(directory)).unwrap().clone();
+            for (intent, commit) in self.states.iter().flat_map(|state| state.transactions.commit_records()) {
                 state.resolve(intent, Some(commit));
             }
             removed.extend(self.names.remove(&(directory, name.clone())).map(|inode| (inode, directory)));
@@ -223,18 +225,20 @@ impl World {
 
     pub(super) fn collect(&mut self) {
         for state in &mut self.states {
-            let orphans =
-                state.orphans_from(None).filter(|file| state.owns(*file) && !state.is_frozen(file.slot()));
+            let orphans = state.namespace.orphans_from(None).filter(|file| {
+                state.layout.owns(*file) && !state.moves.is_frozen(&state.layout, file.slot())
+            });
             let orphans = Vec::from_iter(orphans);
             apply_next(state, CommandKind::Collect { orphans: orphans.clone() });
-            self.orphans.retain(|file, _| !orphans.contains(file) || state.is_orphan(*file));
+            self.orphans.retain(|file, _| !orphans.contains(file) || state.namespace.is_orphan(*file));
         }
     }
 
     fn resolve(&mut self, plan: &Plan) {
         let Some(transaction) = plan.transaction else { return };
         for intent in plan.evidence.iter().map(|evidence| evidence.intent) {
-            let commit = self.states[index(transaction.group)].commit_records.get(&intent).cloned();
+            let commit =
+                self.states[index(transaction.group)].transactions.commit_records.get(&intent).cloned();
             self.network.push(Packet::Resolve(Resolution { transaction, intent, commit }));
         }
     }
@@ -252,17 +256,17 @@ impl World {
 
     fn send(&mut self, sender: usize) {
         let state = &self.states[sender];
-        for (receiver, delivery) in state.deliveries(state.batch_slots(), PAGE as usize) {
+        for (receiver, delivery) in state.deliveries(state.quotas.batch_slots(), PAGE as usize) {
             self.network.push(Packet::Delivery { sender, receiver: index(receiver), delivery });
         }
     }
 
     pub(super) fn round(&mut self, group: usize) {
-        if let Some(index) = self.states[group].unannounced_quota() {
+        if let Some(index) = self.states[group].quotas.unannounced_quota() {
             self.log(0, BorderCommand::Announce);
             self.log(group, BorderCommand::Announced { index });
         }
-        let version = self.states[0].quota_version();
+        let version = self.states[0].quotas.version();
         if self.states[group].needs_border_round(version) {
             self.log(group, BorderCommand::Round { version, count_max: PAGE });
         }
@@ -276,13 +280,18 @@ impl World {
                 let shortages =
                     self.states[receiver].clone().shortages_for(&delivery, &restrictions, WallTime(1));
                 self.log(receiver, BorderCommand::Deliver { delivery: delivery.clone(), restrictions });
-                self.network
-                    .push(Packet::Receipts(sender, self.states[receiver].receipts_for(&delivery, 500)));
+                self.network.push(Packet::Receipts(
+                    sender,
+                    self.states[receiver].quotas.receipts_for(&delivery, 500),
+                ));
                 shortages.into_iter().take(1).for_each(|shortage| self.relieve(receiver, shortage));
             }
             Packet::Receipts(group, receipts) => self.log(group, BorderCommand::Confirm(receipts)),
             Packet::Resolve(resolution) => {
-                self.states[index(resolution.transaction.group)].commit_records.remove(&resolution.intent);
+                self.states[index(resolution.transaction.group)]
+                    .transactions
+                    .commit_records
+                    .remove(&resolution.intent);
                 let state = &mut self.states[index(resolution.intent.group)];
                 apply_next(state, CommandKind::Groups(GroupCommand::Resolve(resolution)));
             }
@@ -325,7 +334,9 @@ impl World {
 
     /// Freezes, releases or acquires a slot.
     pub(super) fn continue_move(&mut self, rng: &mut impl Rng) {
-        let Some(departure) = self.states.iter().find_map(State::departure).cloned() else {
+        let Some(departure) =
+            self.states.iter().find_map(|state| state.moves.departure(&state.layout)).cloned()
+        else {
             let inode = **rng.pick(&Vec::from_iter(self.names.values()));
             let own = self.owner(inode).unwrap();
             let [source, target] =
@@ -353,7 +364,7 @@ impl World {
     }
 
     pub(super) fn end_requests(&mut self, rng: &mut impl Rng) {
-        while self.states.iter().any(|state| state.departure().is_some()) {
+        while self.states.iter().any(|state| state.moves.departure(&state.layout).is_some()) {
             self.continue_move(rng);
         }
         self.network.retain(|packet| matches!(packet, Packet::Request(_) | Packet::Resolve(_)));
@@ -401,8 +412,13 @@ impl World {
         let real = self.real_use();
         for (&quota, limits) in &self.limits {
             let Some(used) = real.get(&quota) else { continue };
-            let bound =
-                self.owner(quota).map(|owner| self.states[owner].amount_below(quota).bound().limited());
+            let bound = self.owner(quota).map(|owner| {
+                self.states[owner]
+                    .quotas
+                    .amount_below(hierarchy!(self.states[owner]), quota)
+                    .bound()
+                    .limited()
+            });
             let is_wrong =
                 |at: usize| used[at] > limits[at] || bound.is_some_and(|bound| bound[at] < used[at].into());
             if (0..2).any(is_wrong) {
@@ -411,11 +427,15 @@ impl World {
         }
         let parents = self.parents();
         for state in &self.states {
-            let directories = state.allowances.iter().map(|(purpose, _)| purpose.directory);
+            let directories = state.quotas.allowances.iter().map(|(purpose, _)| purpose.directory);
             for directory in directories.filter(|directory| real.contains_key(directory)) {
                 let above = std::iter::successors(Some(directory), |at| parents.get(at).copied());
-                let known =
-                    state.reported_ceiling(directory).into_iter().flatten().map(|quota| quota.directory);
+                let known = state
+                    .quotas
+                    .reported_ceiling(directory)
+                    .into_iter()
+                    .flatten()
+                    .map(|quota| quota.directory);
                 if BTreeSet::from_iter(known) != above.filter(|at| self.limits.contains_key(at)).collect() {
                     return Err(format!("an allowance for {directory:?} has the wrong quotas"));
                 }
@@ -432,7 +452,9 @@ impl World {
     /// All totals are exact, and nothing of a quota is reserved.
     pub(super) fn check_exact(&self) -> Result<(), String> {
         for (directory, used) in self.real_use() {
-            let amount = self.states[self.owner(directory).unwrap()].amount_below(directory);
+            let amount = self.states[self.owner(directory).unwrap()]
+                .quotas
+                .amount_below(hierarchy!(self.states[self.owner(directory).unwrap()]), directory);
             let is_reserved = self.limits.contains_key(&directory) && amount.bound() != amount.used();
             if amount.used().limited() != used.map(i128::from) || is_reserved {
                 return Err(format!("{directory:?} has {used:?}, and shows {amount:?}"));

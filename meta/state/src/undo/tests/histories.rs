@@ -49,8 +49,9 @@ fn each_number_reads_as_its_copy_and_nothing_remains() {
         world.roots.clear();
         world.sweep_all();
         let state = &world.state;
-        let left = state.undo_records.len() + state.saved_values.len() + state.saved_ranges.len();
-        assert_eq!(left + state.undo_files.len() + state.undo_totals().count(), 0, "seed {seed}");
+        let left =
+            state.undo.undo_records.len() + state.undo.saved_values.len() + state.undo.saved_ranges.len();
+        assert_eq!(left + state.undo.undo_files.len() + state.undo.totals().count(), 0, "seed {seed}");
         assert_eq!(check(state), Ok(()), "seed {seed}");
         waits += world.waits;
     }
@@ -62,7 +63,12 @@ fn xattr_names() -> [XattrName; 3] {
 }
 
 fn tree(state: &State, root: InodeId) -> BTreeSet<InodeId> {
-    state.entries_after(root, 0).flat_map(|(_, entry)| tree(state, entry.inode())).chain([root]).collect()
+    state
+        .namespace
+        .entries_after(root, 0)
+        .flat_map(|(_, entry)| tree(state, entry.inode()))
+        .chain([root])
+        .collect()
 }
 
 impl World {
@@ -110,10 +116,10 @@ impl World {
             let file = op.inodes()[0].unwrap();
             if self.state.waits_to_save(&op, self.deleted_max) {
                 self.waits += 1;
-                let before = self.state.extents_count();
+                let before = self.state.data.extents_count();
                 let ranges = self.state.unsaved_ranges(&op).collect();
                 self.log(CommandKind::Undo(UndoCommand::Save { file, ranges }));
-                assert!(self.state.extents_count() <= before + self.deleted_max as usize);
+                assert!(self.state.data.extents_count() <= before + self.deleted_max as usize);
                 self.sweep_one();
             } else {
                 self.log(CommandKind::DeleteCut { first: Some(file) });
@@ -128,7 +134,8 @@ impl World {
     }
 
     fn inode(&mut self, kind: FileKind) -> InodeId {
-        let inodes = self.state.attrs().filter(|attr| attr.kind == kind).map(|attr| attr.inode).collect();
+        let inodes =
+            self.state.namespace.attrs().filter(|attr| attr.kind == kind).map(|attr| attr.inode).collect();
         self.pick(inodes).unwrap_or(InodeId::ROOT)
     }
 
@@ -141,7 +148,10 @@ impl World {
             0..11 => self.change_names(),
             11..25 => _ = self.change_data(),
             25..27 => _ = self.compact(),
-            27 => _ = self.log(CommandKind::Collect { orphans: self.state.orphans_from(None).collect() }),
+            27 => {
+                _ = self
+                    .log(CommandKind::Collect { orphans: self.state.namespace.orphans_from(None).collect() })
+            }
             28..30 => {
                 let number = SnapshotNumber(self.copies.len() as u32 + 1);
                 let root = self.inode(FileKind::Directory);
@@ -243,18 +253,18 @@ impl World {
     /// Moves an extent of a file or of an undo file to a new slice.
     fn compact(&mut self) -> Option<()> {
         let (inode, old) = self.pick(self.state.extents().collect())?;
-        let saved = Vec::from_iter(self.state.undo_totals());
+        let saved = Vec::from_iter(self.state.undo.totals());
         let op = if let Some(file) = self.state.file_of_inline(old.slice) {
             let slice = self.new_slice(file, self.contents[&old.slice].clone()).unwrap();
             Op::StoreInline { slice, places: vec![InlinePlace { inline: old.slice, offset: 0 }] }
         } else {
-            assert!(!self.state.inline.contains(&old.slice));
+            assert!(!self.state.data.inline.contains(&old.slice));
             let info = self.new_slice(inode, self.bytes_of(&old).to_vec()).unwrap();
             let extents = vec![FileExtent { slice: info.slice, slice_offset: 0, ..old }];
             Op::Compact { inode, replaced: vec![old], slices: vec![info], extents }
         };
         self.run(op).unwrap();
-        assert!(self.state.undo_totals().eq(saved), "compaction saves nothing");
+        assert!(self.state.undo.totals().eq(saved), "compaction saves nothing");
         Some(())
     }
 
@@ -266,15 +276,15 @@ impl World {
 
     fn due_records(&self) -> Vec<(undo::UndoKey, SnapshotNumber)> {
         let verdicts =
-            self.state.undo_totals().map(|(_, verdict, _)| verdict).filter(|verdict| match verdict {
+            self.state.undo.totals().map(|(_, verdict, _)| verdict).filter(|verdict| match verdict {
                 Verdict::NeededBy(number) => !self.roots.contains_key(number),
                 other => *other == Verdict::Unjudged,
             });
-        verdicts.flat_map(|verdict| self.state.undo_records(None, verdict, None)).collect()
+        verdicts.flat_map(|verdict| self.state.undo.records(None, verdict, None)).collect()
     }
 
     fn sweep_one(&mut self) {
-        let numbers = self.state.snapshot_numbers(None);
+        let numbers = self.state.undo.snapshot_numbers(None);
         let command = match self.pick(self.due_records()) {
             _ if self.roots.is_empty() && numbers.is_saving() => {
                 UndoCommand::End { scope: None, through: numbers.current }
@@ -291,7 +301,7 @@ impl World {
 
     fn sweep_all(&mut self) {
         for _ in 0..10_000 {
-            if self.due_records().is_empty() && !self.state.has_dropped_records() {
+            if self.due_records().is_empty() && !self.state.undo.has_dropped_records() {
                 return;
             }
             self.sweep_one();
@@ -332,12 +342,14 @@ impl World {
         for (&number, copy) in &self.copies {
             let ask = |query: &Query| undo::query(&self.state, number, &Caller::ROOT, query);
             let inside = self.roots.get(&number).map(|root| tree(copy, *root)).unwrap_or_default();
-            for inode in BTreeSet::from_iter(copy.attrs().chain(self.state.attrs()).map(|attr| attr.inode)) {
+            for inode in BTreeSet::from_iter(
+                copy.namespace.attrs().chain(self.state.namespace.attrs()).map(|attr| attr.inode),
+            ) {
                 if inside.contains(&inode) || self.state.attr_at(number, inode).is_ok() {
                     assert_eq!(self.read(inode, ask), self.read_copy(copy, inode), "{inode:?} at {number:?}");
                 }
             }
-            for &parent in inside.iter().filter(|inode| copy.directory(**inode).is_ok()) {
+            for &parent in inside.iter().filter(|inode| copy.namespace.directory(**inode).is_ok()) {
                 for name in NAMES.map(name) {
                     let found =
                         copy.find(parent, &name).and_then(|(_, inode)| self.state.attr_at(number, inode));
@@ -352,7 +364,7 @@ impl World {
 
     fn compare_diff(&self, old: SnapshotNumber, new: SnapshotNumber) {
         let pages = self.state.used_slots().into_iter().flat_map(|slot| {
-            let page = move |cursor| self.state.changed_inodes(slot, old, new, cursor, 2);
+            let page = move |cursor| self.state.undo.changed_inodes(slot, old, new, cursor, 2);
             std::iter::successors(Some(page(None)), move |(_, next)| next.map(|next| page(Some(next))))
         });
         let listed = BTreeSet::from_iter(pages.flat_map(|(inodes, _)| inodes));
@@ -372,7 +384,7 @@ impl World {
 
     /// Each record and each saved byte is needed by the snapshot that its verdict names.
     fn check_rest(&self) {
-        for (key, record) in self.state.undo_records.iter() {
+        for (key, record) in self.state.undo.undo_records.iter() {
             let Verdict::NeededBy(number) = record.verdict else { panic!("{key:?} is {:?}", record.verdict) };
             assert!(tree(&self.copies[&number], self.roots[&number]).contains(&key.inode));
             let (_, shown) = self.read_copy(&self.copies[&number], key.inode);

@@ -44,7 +44,7 @@ fn one_file_stays_even_if_a_user_removes_it_meanwhile() {
         assert_eq!(second.run(&truncate(duplicate.file, 1)), Err(Refusal::Stale));
         second.run(&unlink).unwrap();
         first.sync(&mut second);
-        assert_eq!(first.state.entries_after(root(), 0).count(), 1);
+        assert_eq!(first.state.namespace.entries_after(root(), 0).count(), 1);
     }
 }
 
@@ -73,7 +73,7 @@ fn a_file_that_is_renamed_meanwhile_has_one_name() {
     first.sync(&mut second);
     for region in [&first, &second] {
         assert_eq!(region.find(root(), "n.bak"), duplicate.holder);
-        assert_eq!(region.state.entries_after(root(), 0).count(), 2);
+        assert_eq!(region.state.namespace.entries_after(root(), 0).count(), 2);
         assert_eq!(conflicts(region), []);
     }
 }

@@ -116,11 +116,11 @@ fn pruned(mode: Mode) -> (Region, Region, [InodeId; 3]) {
         member.create(root(), "unsent", b"unsent");
     }
     member.load_from(&mut source);
-    assert!(member.state.live.contains(&slice));
+    assert!(member.state.data.live.contains(&slice));
     for _ in 0..2 {
         member.command(VolumeCommand::Prune).unwrap();
     }
-    assert!(!member.state.live.contains(&slice), "{mode:?}");
+    assert!(!member.state.data.live.contains(&slice), "{mode:?}");
     assert_eq!(member.member().phase, Phase::Filling);
     assert!(mode != Mode::Convergent || saved(&member)["unsent"] == "unsent");
     (source, member, [written, replaced, removed])

@@ -239,7 +239,7 @@ fn a_volume_survives_a_slot_move_and_is_read_only_after_a_restore() {
     let digests = first.ask(&query);
     let mut target = second_group(&first.state);
     move_slots(&mut first.state, &mut target, &SlotSet::from([volume().slot()]));
-    assert!(!first.state.has_volumes());
+    assert!(!first.state.volumes.has_any());
     assert_eq!(target.availability(volume()), Availability::Writes);
 
     let copies =
@@ -337,6 +337,6 @@ fn the_slot_of_a_volume_moves_before_it_has_a_member() {
     let mut target = second_group(&source);
     let slot = volume().slot();
     move_slots(&mut source, &mut target, &SlotSet::from([slot]));
-    assert!(target.owns_slot(slot) && !source.owns_slot(slot));
+    assert!(target.layout.owns_slot(slot) && !source.layout.owns_slot(slot));
     assert_eq!(check(&target), Ok(()));
 }

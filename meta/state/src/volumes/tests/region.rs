@@ -74,7 +74,7 @@ impl Region {
         region.command(VolumeCommand::Create(Box::new(new))).unwrap();
         let plan = Plan { new_inode: Some(root()), ..Plan::default() };
         region.request(MOUNT, region.next_sequence(), &mkdir(InodeId::ROOT, "shared"), plan);
-        assert_eq!(region.state.recorded_parent(root()), Some(InodeId::ROOT));
+        assert_eq!(region.state.namespace.recorded_parent(root()), Some(InodeId::ROOT));
         region
     }
 
@@ -157,8 +157,10 @@ impl Region {
     }
 
     pub(super) fn run_as(&mut self, session: SessionId, sequence: u64, op: &Op) -> Outcome {
-        let plan =
-            Plan { recalled: self.state.attrs().map(|attr| attr.inode).collect(), ..self.plan(session) };
+        let plan = Plan {
+            recalled: self.state.namespace.attrs().map(|attr| attr.inode).collect(),
+            ..self.plan(session)
+        };
         let reply = self.request(session, sequence, op, plan);
         let Reply::Outcome { outcome, .. } = reply else { panic!("{reply:?}") };
         outcome
@@ -208,7 +210,7 @@ impl Region {
 
     pub(super) fn read(&self, file: InodeId) -> Vec<u8> {
         let extents = Vec::from_iter(self.state.extents_in(file, 0, u64::MAX));
-        let slices = extents.iter().filter_map(|extent| self.state.slice(extent.slice)).collect();
+        let slices = extents.iter().filter_map(|extent| self.state.data.slice(extent.slice)).collect();
         let mut bytes = vec![0; self.state.attr(file).unwrap().size as usize];
         paste(&mut bytes, &Stored { slices, extents });
         bytes

@@ -33,7 +33,7 @@ fn the_window_of_the_group_moves_past_a_forwarded_request() {
     other.pull(&home);
     other.run_as(MOUNT, first_sequence(), &op).unwrap();
     other.apply(CommandKind::CloseSession { session: MOUNT });
-    assert_eq!(other.state.windows_of(MOUNT).count(), 0);
+    assert_eq!(other.state.sessions.windows_of(MOUNT).count(), 0);
 }
 
 #[test]

@@ -52,7 +52,7 @@ fn a_snapshot_outlasts_a_lost_conflict_and_a_resync_and_holds_up_a_drop() {
 
     second.load_from(&mut first);
     second.fill_from(&first);
-    assert!(!second.state.has_undo_records(volume().slot()));
+    assert!(!second.state.undo.has_records(volume().slot()));
     second.write(file, 1, b"C");
     first.load_from(&mut second);
     check(&first);
@@ -72,7 +72,7 @@ fn a_snapshot_outlasts_a_lost_conflict_and_a_resync_and_holds_up_a_drop() {
 }
 
 fn saved(region: &Region) -> u64 {
-    region.state.undo_totals().map(|(.., total)| total.bytes).sum()
+    region.state.undo.totals().map(|(.., total)| total.bytes).sum()
 }
 
 /// The file `f` has 5,000 extents of one byte.

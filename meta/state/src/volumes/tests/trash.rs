@@ -27,12 +27,12 @@ fn a_merge_fills_the_trash_and_a_resync_empties_it() {
         for (region, records) in [(&mut first, 4), (&mut second, records)] {
             region.apply(CommandKind::Collect { orphans: vec![file] });
             assert_eq!(
-                (region.state.trash_total().records, region.state.is_hidden(file)),
+                (region.state.trash.total().records, region.state.is_hidden(file)),
                 (records, records > 0)
             );
         }
         second.load_from(&mut first);
-        assert_eq!((second.state.trash_total().records, second.state.attr(file)), (0, None));
+        assert_eq!((second.state.trash.total().records, second.state.attr(file)), (0, None));
     }
 }
 
@@ -44,11 +44,11 @@ fn what_a_merge_brings_back_leaves_the_trash() {
     let directory = first.find(root(), "d");
     first.run(&Op::Unlink { parent: root(), name: name("f"), expected: None }).unwrap();
     first.run(&Op::Rmdir { parent: root(), name: name("d") }).unwrap();
-    assert_eq!(first.state.trashed_inodes().count(), 2);
+    assert_eq!(first.state.trash.trashed_inodes().count(), 2);
     second.write(file, 0, b"O");
     second.create(directory, "new", b"new");
     first.sync(&mut second);
-    assert_eq!((first.read(file), first.state.trashed_inodes().count()), (b"Original".to_vec(), 0));
+    assert_eq!((first.read(file), first.state.trash.trashed_inodes().count()), (b"Original".to_vec(), 0));
 }
 
 #[test]

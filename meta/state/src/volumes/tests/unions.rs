@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 const ENTRIES: usize = 700;
 
 fn count(region: &Region, directory: InodeId) -> usize {
-    region.state.entries_after(directory, 0).count()
+    region.state.namespace.entries_after(directory, 0).count()
 }
 
 /// A region that has moved the first entries of its directory into an older one, and that one.
@@ -73,5 +73,5 @@ fn a_volume_can_be_cleared_after_a_union_has_failed_half_way() {
     Volume::new(&mut region.state, &member, WallTime(1)).set_record(&[0x30], Some(Bytes::new()));
     assert!(matches!(region.command(VolumeCommand::Continue), Err(VolumeError::Malformed(_))));
     region.order(MemberCommand::SetPhase(Phase::Dropped));
-    assert!(region.state.names().all(|(directory, ..)| directory.volume().is_none()));
+    assert!(region.state.namespace.names().all(|(directory, ..)| directory.volume().is_none()));
 }

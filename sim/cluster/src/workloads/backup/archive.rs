@@ -46,7 +46,7 @@ impl BackupRun<'_, '_> {
             _ => self.read_point(loggers, &logger)?,
         });
         let last = attempts.iter().rev().take(1).flat_map(|attempt| &attempt.copies);
-        let root = last.map(|copy| &copy.state).find(|state| state.group() == GroupId::ROOT);
+        let root = last.map(|copy| &copy.state).find(|state| state.layout.group() == GroupId::ROOT);
         *lock(&self.cluster.record.restored_root) = root.cloned();
         Ok(attempts)
     }

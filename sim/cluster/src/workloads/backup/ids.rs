@@ -15,7 +15,7 @@ pub(super) fn oracle(record: Arc<RunRecord>) -> ApplyHook {
     let issued = Mutex::new(BTreeMap::new());
     Arc::new(move |_, command, applied, state, _| {
         let issue = |kind: &'static str, id: u64, request: u128| {
-            let origin = (state.generation(), request);
+            let origin = (state.backups.generation(), request);
             if *lock(&issued).entry((kind, id)).or_insert(origin) != origin {
                 record.fail("new-ids", PROMISE, format!("the {kind} ID {id:#x} is issued twice"));
             }

@@ -180,7 +180,7 @@ impl Operator {
     pub(super) fn states_of_held_backups(&self, root: &State) -> Result<Vec<State>, String> {
         let saved = lock(&self.saved);
         let mut states = Vec::new();
-        for (index, _) in root.confirmed_backups() {
+        for (index, _) in root.backups.confirmed() {
             let newer = saved.range(index + 1..).filter(|(_, saved)| saved.is_complete).count() as u64;
             match saved.get(&index) {
                 Some(saved) if newer < BACKUPS_HELD => states.extend(saved.states.iter().cloned()),

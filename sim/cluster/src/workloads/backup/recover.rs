@@ -78,14 +78,14 @@ fn failed(what: impl ToString) -> Failure {
 
 /// A current copy keeps its inodes, and its names of files that exist. A transaction may still remove either.
 fn check_kept(copy: &State, tree: &State) -> Result<(), String> {
-    for attr in copy.attrs().filter(|attr| attr.links > 0 && !copy.is_locked(attr.inode)) {
+    for attr in copy.namespace.attrs().filter(|attr| attr.links > 0 && !copy.is_locked(attr.inode)) {
         if tree.attr(attr.inode).is_none_or(|kept| kept.links == 0 || kept.size != attr.size) {
             return Err(format!("{:?} of a current group is lost or outdated", attr.inode));
         }
     }
-    for name @ (directory, _, inode) in copy.names() {
+    for name @ (directory, _, inode) in copy.namespace.names() {
         let is_file = tree.attr(inode).is_some_and(|attr| attr.kind != FileKind::Directory);
-        if is_file && !copy.is_locked(directory) && !tree.names().any(|kept| kept == name) {
+        if is_file && !copy.is_locked(directory) && !tree.namespace.names().any(|kept| kept == name) {
             return Err(format!("{inode:?} has lost its name in {directory:?} of a current group"));
         }
     }
@@ -180,7 +180,7 @@ impl BackupRun<'_, '_> {
         let mut gone = Vec::new();
         sources.copies.retain(|copy| {
             let condition = self.own.rng.below(6);
-            gone.extend((condition == 0).then_some(copy.state.group()));
+            gone.extend((condition == 0).then_some(copy.state.layout.group()));
             condition >= 3
         });
         let current = Some(sources.copies.iter().map(|copy| copy.state.clone()).collect());
@@ -198,8 +198,11 @@ impl BackupRun<'_, '_> {
     fn stop_all(&mut self) {
         let awaited = self.own.rng.below(3);
         let is_due = |state: &State| match awaited {
-            0 => state.departure().is_some_and(|one| matches!(one.outcome, MoveOutcome::Released { .. })),
-            1 => state.commit_records().next().is_some(),
+            0 => state
+                .moves
+                .departure(&state.layout)
+                .is_some_and(|one| matches!(one.outcome, MoveOutcome::Released { .. })),
+            1 => state.transactions.commit_records().next().is_some(),
             _ => true,
         };
         let ClusterRun { sim, record, .. } = &mut *self.cluster;
@@ -230,15 +233,15 @@ impl BackupRun<'_, '_> {
     /// Returns the new generation, unless writing it takes longer than `time_max`.
     fn recover(&mut self, remains: &Remains, time_max: Duration) -> Result<Option<u64>, Failure> {
         let mut sources = self.read_server(SURVIVOR)?;
-        sources
-            .copies
-            .retain(|copy| copy.state.generation() > 0 || !remains.gone.contains(&copy.state.group()));
+        sources.copies.retain(|copy| {
+            copy.state.backups.generation() > 0 || !remains.gone.contains(&copy.state.layout.group())
+        });
         sources.copies.extend(remains.files.copies.iter().cloned());
         let node = self.node(SURVIVOR);
         let new = self.regroup(node, sources).map_err(failed)?;
         let tree = check_regrouped(&new, remains.current.is_none()).map_err(failed)?;
         remains.current.iter().flatten().try_for_each(|copy| check_kept(copy, &tree)).map_err(failed)?;
-        let generation = new.states[0].generation();
+        let generation = new.states[0].backups.generation();
         let identity = Identity { cluster: CLUSTER, server: ServerId(SURVIVOR.into()) };
         let voter = FirstVoter { identity, address: servers::address(SURVIVOR) };
         let write =
@@ -253,7 +256,9 @@ impl BackupRun<'_, '_> {
         }
         let copies = self.cluster.servers.copies(&mut self.cluster.sim);
         let roots = copies.iter().filter(|((_, group), ..)| *group == GroupId::ROOT).count();
-        if roots != servers as usize || copies.iter().any(|(.., state)| state.generation() != generation) {
+        if roots != servers as usize
+            || copies.iter().any(|(.., state)| state.backups.generation() != generation)
+        {
             return Err(failed("the old groups still serve, or their servers do not join the new ones"));
         }
         Ok(())

@@ -285,7 +285,7 @@ impl Oracle {
 
     /// Judges a log entry, when the first replica applies it.
     pub(super) fn applied(&mut self, index: u64, kind: &CommandKind, reply: &Reply, state: &State) {
-        let applied = self.applied.entry(state.group()).or_default();
+        let applied = self.applied.entry(state.layout.group()).or_default();
         if index <= *applied || !self.record.has_one_history() {
             return;
         }

@@ -28,7 +28,7 @@ impl Origins {
                 for info in slices {
                     self.slices.entry(info.slice).or_default().length = info.plain_length.into();
                 }
-                extents.iter().for_each(|extent| self.add(state.original_of(*inode), extent));
+                extents.iter().for_each(|extent| self.add(state.undo.original_of(*inode), extent));
             }
             Op::CopyRange { inode, .. } => {
                 state.extents().filter(|(of, _)| of == inode).for_each(|(of, extent)| self.add(of, &extent));

@@ -101,8 +101,11 @@ impl Client {
         let mut entries = Vec::new();
         let mut left = directories.clone();
         while let Some(directory) = left.pop() {
-            for (_, entry) in
-                past.states.owner(directory).into_iter().flat_map(|state| state.entries_after(directory, 0))
+            for (_, entry) in past
+                .states
+                .owner(directory)
+                .into_iter()
+                .flat_map(|state| state.namespace.entries_after(directory, 0))
             {
                 let inode = entry.inode();
                 entries.push((directory, Name::new(entry.name().to_vec()).expect("a valid name"), inode));

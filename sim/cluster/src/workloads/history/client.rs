@@ -213,7 +213,7 @@ impl Client {
             .past()
             .states
             .all()
-            .find_map(|state| Some(state.catalog().record(snapshot.number)?.request.nonce));
+            .find_map(|state| Some(state.snapshots.catalog().record(snapshot.number)?.request.nonce));
         self.snapshots.remove_found(snapshot).await?;
         if let Some(nonce) = nonce
             && !snapshot.is_scheduled

@@ -75,7 +75,8 @@ impl Client {
             0 => Vec::new(),
             1..4 => past.snapshots.existing().map(|taken| taken.snapshot.root).collect(),
             _ => {
-                let parents = past.states.all().flat_map(|state| state.names().map(|(parent, ..)| parent));
+                let parents =
+                    past.states.all().flat_map(|state| state.namespace.names().map(|(parent, ..)| parent));
                 parents.filter(|parent| *parent != InodeId::ROOT).collect()
             }
         };
@@ -142,7 +143,7 @@ impl Client {
         let required: Vec<_> = match (has_one_history, is_recovered, archived) {
             (true, ..) => self.existing().into_iter().map(|taken| taken.snapshot).collect(),
             (false, true, _) => Vec::new(),
-            (false, false, Some(root)) => root.catalog().all().collect(),
+            (false, false, Some(root)) => root.snapshots.catalog().all().collect(),
             (false, false, None) => {
                 self.past().snapshots.in_newest_backup().map(|taken| taken.snapshot.clone()).collect()
             }

@@ -72,7 +72,7 @@ impl History {
     fn step_clock(&self, run: &mut ClusterRun<'_>) {
         let lasting = || {
             let past = lock(&self.scene.past);
-            let names = past.states.all().flat_map(|state| state.removed_names());
+            let names = past.states.all().flat_map(|state| state.trash.removed_names());
             names
                 .filter(|(_, name)| (name.expiry.0 - name.time.0) / 1_000_000_000 + 1 >= LONG.0.into())
                 .count()
@@ -123,7 +123,7 @@ async fn exhaust(env: Env, scene: Arc<Scene>) -> Turn {
     }
     let taken = client.take("ballast", directory).await?;
     let count = client.fill(directory, SNAPSHOT_FILES..FILES_MAX).await?;
-    let trashed: u64 = client.past().states.all().map(|state| state.trash_total().files).sum();
+    let trashed: u64 = client.past().states.all().map(|state| state.trash.total().files).sum();
     require(GIVES_WAY, trashed == 0, || format!("a write gets ENOSPC while the trash has {trashed} files"))?;
     // The snapshot keeps the space of its files, and must not give way.
     for number in (0..SNAPSHOT_FILES).chain(FULL_FILES..count) {
@@ -195,7 +195,7 @@ impl Client {
                 format!("after an early purge, {text} is {found:?}")
             })?;
         }
-        let files: u64 = self.past().states.all().map(|state| state.trash_total().files).sum();
+        let files: u64 = self.past().states.all().map(|state| state.trash.total().files).sum();
         let files_max = 1 + BUDGET_BYTES / 10 / ATTRIBUTE_BYTES as u64;
         require(GIVES_WAY, files <= files_max, || {
             format!("{files} files in the trash take over a tenth of the memory")

@@ -231,7 +231,7 @@ impl HostsRun<'_, '_> {
                 let handle = run.cluster.servers.handle(host.meta, GroupId::ROOT).is_some()
                     || run.cluster.sim.is_dead(host.meta)
                     || !host.is_metadata_member();
-                handle && state.chunk_server(ServerId(100 + host.number().0)).is_some()
+                handle && state.disks.get(ServerId(100 + host.number().0)).is_some()
             };
             if found != expected
                 || view.is_changing_voters
@@ -375,7 +375,7 @@ impl HostsRun<'_, '_> {
         host.leave();
         self.wait(|run| {
             let (view, state) = run.leader()?;
-            match state.host(host.number()).map(|record| record.stage) {
+            match state.hosts.get(host.number()).map(|record| record.stage) {
                 Some(Stage::Removed) => Ok(()),
                 stage => Err(format!(
                     "{} is {stage:?}, and the members are {:?}",
@@ -385,8 +385,10 @@ impl HostsRun<'_, '_> {
             }
         })?;
         let (server, _) = host.files().chunk.clone().expect("the host has joined");
-        let parts: u64 =
-            lock(&self.cluster.record.states).values().map(|state| state.parts_digest(server).parts).sum();
+        let parts: u64 = lock(&self.cluster.record.states)
+            .values()
+            .map(|state| state.data.parts_digest(server).parts)
+            .sum();
         self.ensure(parts == 0, "departures", || {
             format!("{} is removed before the repair of its {parts} parts", host.number())
         })

@@ -141,7 +141,7 @@ impl Model {
 
     pub(super) fn check_leader(&mut self, view: &GroupView, state: &State) {
         for (_, member) in view.answer.members.iter() {
-            let is_refused = member.votes() && state.is_revoked(&Principal::meta(member.server));
+            let is_refused = member.votes() && state.hosts.is_revoked(&Principal::meta(member.server));
             let is_sound = !is_refused && !member.address.as_str().starts_with(NOWHERE);
             self.ensure(is_sound, "voters", || {
                 format!("{member:?} is unreachable, or votes although it is refused")

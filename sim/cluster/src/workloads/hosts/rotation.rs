@@ -68,7 +68,7 @@ impl HostsRun<'_, '_> {
             if *stage == crashing || self.own.rng.chance(500_000) {
                 self.crash(&members, *stage == crashing)?;
             }
-            self.wait(|run| match run.leader()?.1.rotation_stage() {
+            self.wait(|run| match run.leader()?.1.hosts.rotation_stage() {
                 found if found == *stage => Err(format!("the rotation is still {found:?}")),
                 _ => Ok(()),
             })?;
@@ -162,7 +162,7 @@ impl HostsRun<'_, '_> {
     /// Without force, a host that is off holds the rotation at its first step, and the status names it.
     fn check_awaited(&mut self, host: &Host) -> Checked {
         self.pause(CERTIFICATES.report_window + 3 * SECOND)?;
-        let stage = self.wait(|run| Ok(run.leader()?.1.rotation_stage()))?;
+        let stage = self.wait(|run| Ok(run.leader()?.1.hosts.rotation_stage()))?;
         self.ensure(stage == RotationStage::Announced, "rotation", || {
             format!("the rotation is {stage:?} without {}", host.number())
         })?;
@@ -199,11 +199,12 @@ impl HostsRun<'_, '_> {
     fn check_master_keys(&mut self, absent: Option<&Host>, thief: &Thief) -> Checked<CertificateAuthority> {
         let state = self.wait(|run| {
             let state = run.leader()?.1;
-            let is_done = state.rotation_stage() == RotationStage::Idle;
+            let is_done = state.hosts.rotation_stage() == RotationStage::Idle;
             is_done.then_some(state).ok_or_else(|| "the rotation does not end".to_owned())
         })?;
-        let open =
-            |key: &MasterKey| state.open_authority(thief.env.authority(), std::slice::from_ref(key)).ok();
+        let open = |key: &MasterKey| {
+            state.hosts.open_authority(thief.env.authority(), std::slice::from_ref(key)).ok()
+        };
         self.ensure(open(&thief.master_key).is_none(), "rotation", || {
             "the old master key opens the CA".into()
         })?;

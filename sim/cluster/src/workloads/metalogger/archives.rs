@@ -45,15 +45,21 @@ impl Loggers {
         let copies = self.latest(run, logger)?;
         copies.iter().try_for_each(|copy| lock(&self.past_states).time_of(&copy.state).map(drop))?;
         let remaining = lock(&self.past_states).newest();
-        for state in
-            states.iter().filter(|state| remaining.iter().any(|other| other.group() == state.group()))
+        for state in states
+            .iter()
+            .filter(|state| remaining.iter().any(|other| other.layout.group() == state.layout.group()))
         {
             let covers = |copy: &GroupCopy| {
-                (copy.state.generation(), copy.state.group()) == (state.generation(), state.group())
+                (copy.state.backups.generation(), copy.state.layout.group())
+                    == (state.backups.generation(), state.layout.group())
                     && copy.state.applied() >= state.applied()
             };
             if !copies.iter().any(covers) {
-                return Err(format!("`--latest` lacks entry {} of {}", state.applied(), state.group()));
+                return Err(format!(
+                    "`--latest` lacks entry {} of {}",
+                    state.applied(),
+                    state.layout.group()
+                ));
             }
         }
         Ok(())

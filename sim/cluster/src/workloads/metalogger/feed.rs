@@ -78,7 +78,7 @@ fn changed_by(op: &Op) -> Option<(EventOp, InodeId)> {
 
 impl History {
     fn follow(&mut self, command: &CommandKind, reply: &Reply, state: &State) {
-        let entries = self.0.entry(state.group().0).or_default();
+        let entries = self.0.entry(state.layout.group().0).or_default();
         if entries.contains_key(&state.applied()) {
             return;
         }
@@ -113,18 +113,18 @@ impl History {
         }
         let root = states.get(&GroupId::ROOT)?;
         let has_arrived = |state: &State| {
-            state.moved_slots.iter().all(|(slot, line)| match states.get(&line.group) {
-                Some(owner) => owner.ownership(*slot).epoch >= line.epoch,
-                None => root.is_removed(line.group),
+            state.layout.moved_slots().iter().all(|(slot, line)| match states.get(&line.group) {
+                Some(owner) => owner.layout.ownership(*slot).epoch >= line.epoch,
+                None => root.layout.is_removed(line.group),
             })
         };
-        if !states.values().all(|state| state.intents.is_empty() && has_arrived(state)) {
+        if !states.values().all(|state| state.transactions.intents_table().is_empty() && has_arrived(state)) {
             return None;
         }
         let mut tree = Tree::new();
         let mut directories = vec![(Vec::new(), InodeId::ROOT)];
         while let Some((path, directory)) = directories.pop() {
-            for (_, entry) in states.values().flat_map(|state| state.entries_after(directory, 0)) {
+            for (_, entry) in states.values().flat_map(|state| state.namespace.entries_after(directory, 0)) {
                 let child = [&path[..], b"/", entry.name()].concat();
                 tree.insert(child.clone(), entry.inode());
                 directories.push((child, entry.inode()));
@@ -228,7 +228,7 @@ impl<'a> Follower<'a> {
     fn check_end(&self, states: &[State]) -> Result<(), String> {
         let mut positions = self.positions.clone().ok_or("no round is stored")?;
         for state in states {
-            let position = positions.entry(state.group().0).or_default();
+            let position = positions.entry(state.layout.group().0).or_default();
             *position = state.applied().max(*position);
         }
         self.check_round(&[], &positions, false)

@@ -25,10 +25,8 @@ pub(super) fn is_barrier(command: &CommandKind) -> bool {
 impl PastStates {
     /// Receives each command from each replica. Returns whether it is new.
     pub(super) fn follow(&mut self, now: Instant, command: &CommandKind, state: &State) -> bool {
-        let group = self.0.entry((state.generation(), state.group())).or_insert_with(|| GroupStates {
-            commands: BTreeMap::new(),
-            barriers: BTreeMap::new(),
-            newest: state.clone(),
+        let group = self.0.entry((state.backups.generation(), state.layout.group())).or_insert_with(|| {
+            GroupStates { commands: BTreeMap::new(), barriers: BTreeMap::new(), newest: state.clone() }
         });
         let index = state.applied();
         if group.commands.last_key_value().is_some_and(|(last, _)| *last >= index) {
@@ -51,20 +49,22 @@ impl PastStates {
         let groups =
             self.0.range((self.generation(), GroupId::ROOT)..).map(|(_, group)| group.newest.clone());
         let mut states = Vec::from_iter(groups);
-        if let Some(root) = states.first().filter(|first| first.group() == GroupId::ROOT) {
-            let ready = Vec::from_iter(root.ready_groups());
-            states.retain(|state| ready.contains(&state.group()));
+        if let Some(root) = states.first().filter(|first| first.layout.group() == GroupId::ROOT) {
+            let ready = Vec::from_iter(root.layout.ready_groups());
+            states.retain(|state| ready.contains(&state.layout.group()));
         }
         states
     }
 
     /// Requires that the cluster has had this state, and returns since when.
     pub(super) fn time_of(&self, state: &State) -> Result<Instant, String> {
-        let group = self.0.get(&(state.generation(), state.group()));
+        let group = self.0.get(&(state.backups.generation(), state.layout.group()));
         match group.and_then(|group| group.commands.range(..=state.applied()).next_back()) {
             None => Ok(Instant::ZERO),
             Some((index, (hash, time))) if (*index, *hash) == (state.applied(), state.hash()) => Ok(*time),
-            Some(_) => Err(format!("{} never had this state at entry {}", state.group(), state.applied())),
+            Some(_) => {
+                Err(format!("{} never had this state at entry {}", state.layout.group(), state.applied()))
+            }
         }
     }
 

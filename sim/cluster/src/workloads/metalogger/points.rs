@@ -51,8 +51,10 @@ impl Loggers {
     fn check_freed(&self) -> Result<(), String> {
         let states = lock(&self.past_states).newest();
         let held = states[0].held_backups();
-        match states.iter().find(|state| state.held_count() > 0 || state.has_ended_backups(&held)) {
-            Some(state) => Err(format!("{} holds slices after the release of all points", state.group())),
+        match states.iter().find(|state| state.data.held_count() > 0 || state.backups.has_ended(&held)) {
+            Some(state) => {
+                Err(format!("{} holds slices after the release of all points", state.layout.group()))
+            }
             None => Ok(()),
         }
     }
@@ -99,18 +101,23 @@ impl Loggers {
 
     fn point_numbers(&self) -> BTreeSet<u64> {
         let states = lock(&self.past_states).newest();
-        states.iter().take(1).flat_map(State::points).map(|(number, _)| number).collect()
+        states.iter().take(1).flat_map(|state| state.backups.points()).map(|(number, _)| number).collect()
     }
 
     /// While the cluster has a point, it must have all its slices.
     fn check_data(&self, number: u64, copies: &[GroupCopy]) -> Result<(), String> {
         let now = lock(&self.past_states).newest();
-        if !self.point_numbers().contains(&number) || copies[0].state.generation() != now[0].generation() {
+        if !self.point_numbers().contains(&number)
+            || copies[0].state.backups.generation() != now[0].backups.generation()
+        {
             return Ok(());
         }
         for GroupCopy { state, .. } in copies {
-            let mut slices =
-                state.slices_from(None).map(|info| info.slice).filter(|slice| !state.is_held(*slice));
+            let mut slices = state
+                .data
+                .slices_from(None)
+                .map(|info| info.slice)
+                .filter(|slice| !state.data.is_held(*slice));
             let is_gone = |slice: &_| now.iter().all(|state| state.slice_state(*slice) != SliceState::Live);
             if let Some(slice) = slices.find(is_gone) {
                 return Err(format!("point {number} needs {slice}, which the cluster does not hold"));
@@ -121,7 +128,7 @@ impl Loggers {
 
     /// The states of all points that this root group has.
     pub(crate) fn states_of_points(&self, root: &State) -> Result<Vec<State>, String> {
-        let states = root.points().map(|(_, point)| lock(&self.past_states).states_at(point));
+        let states = root.backups.points().map(|(_, point)| lock(&self.past_states).states_at(point));
         Ok(states.collect::<Result<Vec<_>, _>>()?.concat())
     }
 

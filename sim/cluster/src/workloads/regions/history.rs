@@ -122,7 +122,7 @@ impl Reader<'_> {
             let contents = observer.contents_in(&before, volume, &[file]).expect("the model has it");
             let is_equal = self.has_bytes(View::Trash, file, &contents[0]).await;
             let is_unchanged = observer.state(*site, volume).is_ok_and(|state| {
-                state.is_trashed(file) && state.attr(file).is_none_or(|now| now.version == attr.version)
+                state.trash.is_trashed(file) && state.attr(file).is_none_or(|now| now.version == attr.version)
             });
             if is_unchanged {
                 probe!("a file in the trash of a volume is compared with the model");
@@ -191,11 +191,11 @@ async fn require_refused_drop(region: Arc<Region>, env: Env, volume: VolumeId) -
 
 fn leftover(state: &State) -> Option<&'static str> {
     let leftovers = [
-        ("an undo record", state.all_undo_records().next().is_some()),
+        ("an undo record", state.undo.all_records().next().is_some()),
         ("an undo file", state.extents().any(|(file, _)| is_undo_file(file))),
-        ("a scope that still saves", !state.saving_scopes().is_empty()),
-        ("trash", state.trash_total().records > 0),
-        ("a hidden file", state.inodes.iter().any(|(inode, _)| state.is_hidden(*inode))),
+        ("a scope that still saves", !state.undo.saving_scopes().is_empty()),
+        ("trash", state.trash.total().records > 0),
+        ("a hidden file", state.namespace.inodes().iter().any(|(inode, _)| state.is_hidden(*inode))),
     ];
     leftovers.into_iter().find_map(|(what, remains)| remains.then_some(what))
 }

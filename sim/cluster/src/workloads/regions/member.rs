@@ -34,7 +34,7 @@ impl Shown {
         let mut shown =
             Self { conflicts: merge::conflicts(&records, None, CONFLICTS_MAX), ..Self::default() };
         for (directory, name, inode) in
-            state.names().filter(|(directory, ..)| directory.volume() == Some(volume))
+            state.namespace.names().filter(|(directory, ..)| directory.volume() == Some(volume))
         {
             let name = Name::new(Bytes::copy_from_slice(name)).expect("stored names are valid");
             shown.tree.insert(Place { directory, name }, inode);

@@ -140,13 +140,13 @@ impl ObservedVolume {
 impl Observed {
     /// Is this the first replica that reaches this state?
     fn is_new(&self, site: Site, state: &State) -> bool {
-        let position = |state: &State| (state.generation(), state.applied());
-        self.states.get(&(site, state.group())).is_none_or(|newest| position(newest) < position(state))
+        let position = |state: &State| (state.backups.generation(), state.applied());
+        self.states.get(&(site, state.layout.group())).is_none_or(|newest| position(newest) < position(state))
     }
 
     /// A snapshot in a `strong` volume has only changes that a majority has.
     fn follow_past(&mut self, site: Site, command: &Command, state: &Arc<State>) -> Judged {
-        let Some(before) = self.states.get(&(site, state.group())) else { return Ok(()) };
+        let Some(before) = self.states.get(&(site, state.layout.group())) else { return Ok(()) };
         check_kept(before, command, state)?;
         let past = self.pasts.entry(site).or_default();
         let Some(snapshot) = past.follow(before, command, state)? else { return Ok(()) };
@@ -166,20 +166,20 @@ impl Observed {
 
     fn on_apply(&mut self, site: Site, command: &Command, state: &Arc<State>) -> Judged {
         self.follow_past(site, command, state)?;
-        if let Some(before) = self.states.insert((site, state.group()), state.clone())
-            && before.generation() == state.generation()
+        if let Some(before) = self.states.insert((site, state.layout.group()), state.clone())
+            && before.backups.generation() == state.backups.generation()
             && let CommandKind::Volume(step) = &command.kind
         {
             let is_outside = |attr: &Attr| attr.inode.volume() != Some(step.volume);
-            if !before.attrs().filter(is_outside).eq(state.attrs().filter(is_outside)) {
+            if !before.namespace.attrs().filter(is_outside).eq(state.namespace.attrs().filter(is_outside)) {
                 return Err((
                     CONFINED,
                     format!("a command for {:?} alters an inode outside it", step.volume),
                 ));
             }
         }
-        self.orphans.extend(state.orphans_from(None));
-        for volume in state.volumes().into_iter().filter(|volume| state.owns(volume.root())) {
+        self.orphans.extend(state.namespace.orphans_from(None));
+        for volume in state.volumes.ids().into_iter().filter(|volume| state.layout.owns(volume.root())) {
             self.volumes
                 .entry(volume)
                 .or_insert_with(|| ObservedVolume::new(volume))
@@ -203,7 +203,9 @@ impl Observer {
         if !lock(&self.inner).is_new(site, state) {
             return;
         }
-        self.trace(site, || format!("{} executes {:?}: {:?}", state.group(), command.kind, applied.reply));
+        self.trace(site, || {
+            format!("{} executes {:?}: {:?}", state.layout.group(), command.kind, applied.reply)
+        });
         for (volume, change) in state.last_changes() {
             self.trace(site, || format!("volume {} has {change:?}", volume.get()));
         }
@@ -324,11 +326,11 @@ impl Observer {
     }
 
     pub(super) fn snapshots(&self, site: Site) -> Vec<Snapshot> {
-        lock(&self.inner).states[&(site, GroupId::ROOT)].catalog().all().collect()
+        lock(&self.inner).states[&(site, GroupId::ROOT)].snapshots.catalog().all().collect()
     }
 
     pub(super) fn owner(&self, site: Site, volume: VolumeId) -> Option<GroupId> {
-        self.state(site, volume).ok().map(|state| state.group())
+        self.state(site, volume).ok().map(|state| state.layout.group())
     }
 
     pub(super) fn status(&self, site: Site, volume: VolumeId) -> Judged<MemberStatus> {

@@ -38,7 +38,7 @@ fn is_whole(state: &State, volume: VolumeId) -> bool {
 
 /// No path leads to a directory that a merge has united with another one.
 fn check_unions(state: &State, volume: VolumeId) -> Judged {
-    let mut names = state.removed_names().filter(|(directory, _)| directory.volume() == Some(volume));
+    let mut names = state.trash.removed_names().filter(|(directory, _)| directory.volume() == Some(volume));
     match names.find(|(directory, _)| state.alias_of(*directory).is_some()) {
         Some(name) if is_whole(state, volume) => Err((REGIONAL_PAST, format!("a union hides {name:?}"))),
         _ => Ok(()),
@@ -53,7 +53,7 @@ impl Past {
         command: &Command,
         after: &Arc<State>,
     ) -> Judged<Option<Snapshot>> {
-        if before.generation() != after.generation() {
+        if before.backups.generation() != after.backups.generation() {
             self.removed.clear();
             return Ok(None);
         }
@@ -63,14 +63,19 @@ impl Past {
             check_unions(after, *volume)?;
         }
         if let CommandKind::Volume(step) = &command.kind
-            && before.snapshot_numbers(Some(step.volume)) != after.snapshot_numbers(Some(step.volume))
+            && before.undo.snapshot_numbers(Some(step.volume))
+                != after.undo.snapshot_numbers(Some(step.volume))
         {
             if !is_whole(after, step.volume) {
                 return Err((REGIONAL_PAST, "a snapshot is taken of a volume that is not whole".to_owned()));
             }
             self.raised.insert(step.volume, after.clone());
         }
-        let new = after.catalog().all().find(|snapshot| before.catalog().record(snapshot.number).is_none());
+        let new = after
+            .snapshots
+            .catalog()
+            .all()
+            .find(|snapshot| before.snapshots.catalog().record(snapshot.number).is_none());
         let Some((volume, snapshot)) = new.and_then(|new| Some((new.root.volume()?, new))) else {
             return Ok(None);
         };
@@ -80,7 +85,8 @@ impl Past {
 
     /// A file leaves the trash only by a logged purge, with a new name, or when its member is emptied.
     fn follow_purges(&mut self, command: &Command, after: &State) -> Judged {
-        for (file, _) in self.removed.extract_if(.., |file, _| after.owns(*file) && !after.is_trashed(*file))
+        for (file, _) in
+            self.removed.extract_if(.., |file, _| after.layout.owns(*file) && !after.trash.is_trashed(*file))
         {
             let is_excused = matches!(command.kind, CommandKind::PurgeTrash { .. })
                 || after.attr(file).is_some_and(|attr| attr.links > 0)
@@ -100,11 +106,11 @@ impl Past {
         let is_cache =
             after.volume_member(volume).is_some_and(|member| member.limits.cache_bytes_max.is_some());
         let had_name = |file: &InodeId| before.attr(*file).is_some_and(|attr| attr.links > 0);
-        for attr in after.orphans_from(None).filter(had_name).filter_map(|file| after.attr(file)) {
+        for attr in after.namespace.orphans_from(None).filter(had_name).filter_map(|file| after.attr(file)) {
             let file = attr.inode;
             let is_unwritten =
                 version(&before.volume_records(volume), file) == version(&after.volume_records(volume), file);
-            match after.is_trashed(file) {
+            match after.trash.is_trashed(file) {
                 true if is_cache => {
                     return Err((REGIONAL_PAST, format!("a cache has {file:?} in its trash")));
                 }

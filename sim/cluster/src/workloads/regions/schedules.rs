@@ -38,9 +38,9 @@ fn is_kept(schedule: &Schedule, own: &[&Snapshot], at: usize) -> bool {
 
 /// Apart from an operator's removal, only a new scheduled snapshot removes any: those that the rule no longer keeps.
 pub(super) fn check_kept(before: &State, command: &Command, after: &State) -> Judged {
-    let catalog = before.catalog();
+    let catalog = before.snapshots.catalog();
     let mut expected = Vec::from_iter(catalog.all());
-    let found = Vec::from_iter(after.catalog().all());
+    let found = Vec::from_iter(after.snapshots.catalog().all());
     if let CommandKind::Groups(GroupCommand::Snapshots(SnapshotCommand::Remove(number))) = &command.kind {
         expected.retain(|snapshot| snapshot.number != *number);
     } else if let Some(new) = found.iter().find(|snapshot| !expected.contains(snapshot)) {

@@ -109,7 +109,7 @@ impl<'a> User<'a> {
     /// Has the leader applied all that the observer has seen?
     fn is_served(&self) -> bool {
         let Ok(state) = self.region.observer.state(self.region.site, self.volume.id) else { return false };
-        lock(&self.region.record.served).get(&state.group()) >= Some(&state.applied())
+        lock(&self.region.record.served).get(&state.layout.group()) >= Some(&state.applied())
     }
 
     fn still_shows(&self, before: &Arc<Shown>) -> bool {

@@ -51,9 +51,9 @@ impl Commits {
             return;
         }
         self.applied = index;
-        self.sessions = state.sessions().collect();
+        self.sessions = state.sessions.ids().collect();
         let before = std::mem::take(&mut self.parts);
-        for info in state.slices_from(None).filter(|info| !info.is_inline()) {
+        for info in state.data.slices_from(None).filter(|info| !info.is_inline()) {
             if !before.contains_key(&info.slice) && !self.disks.is_empty() {
                 record.report(Fact::SliceCommitted { slice: &info, disks: &self.disks });
             }

@@ -178,7 +178,7 @@ impl Operator {
         let states = lock(&self.record.states);
         states
             .values()
-            .flat_map(|state| state.live.iter())
+            .flat_map(|state| state.data.live().iter())
             .filter_map(|(_, live)| live.format().key)
             .collect()
     }
@@ -256,7 +256,7 @@ impl Operator {
         }
         let since = if rng.chance(200_000) { Since::Read } else { Since::Write };
         let has_keys =
-            lock(&self.record.states).get(&GroupId::ROOT).is_some_and(|root| root.has_default_key());
+            lock(&self.record.states).get(&GroupId::ROOT).is_some_and(|root| root.keys.has_default_key());
         let key = (has_keys && rng.chance(400_000)).then_some(NAME);
         ClassDefinition::parse(NAME, &stages, since, key).expect("a valid definition")
     }

@@ -49,8 +49,9 @@ async fn forge(session: &Session, scene: &Scene, lie: Lie) -> Option<()> {
     let record = &scene.monitor.record;
     let own = scene.layout.forged;
     let foreign = scene.directory_of(0);
-    let group =
-        record.with_queues(|_, states| Some(states.values().find(|state| state.owns(own))?.group()))?;
+    let group = record.with_queues(|_, states| {
+        Some(states.values().find(|state| state.layout.owns(own))?.layout.group())
+    })?;
     let mut batch = LocalBatch {
         group,
         slot: own.slot(),

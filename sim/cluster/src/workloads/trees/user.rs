@@ -418,7 +418,7 @@ impl User {
             self.record().check_queues(|oracles, states| {
                 oracles.on_fsync(self.number, began, file)?;
                 // While its slot moves, no group owns the file.
-                let owner = states.values().find(|state| state.owns(file));
+                let owner = states.values().find(|state| state.layout.owns(file));
                 let size = owner.and_then(|state| state.attr(file)).map(|attr| attr.size);
                 PREFIX.require(size.is_none_or(|size| size == bytes.len() as u64), || {
                     format!("after fsync, {file:?} has {size:?} of {} bytes", bytes.len())

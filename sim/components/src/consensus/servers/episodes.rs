@@ -24,7 +24,7 @@ const ROOT: GroupId = GroupId::ROOT;
 
 /// Replaces a snapshot with an intact one of another state.
 async fn falsify(env: Env, index: u64, state: State) -> Option<()> {
-    let (group, directory) = (state.group(), format!("group-{}", state.group().0));
+    let (group, directory) = (state.layout.group(), format!("group-{}", state.layout.group().0));
     let (_, manifest) = SnapshotReader::open(&env, &directory, index).await.ok()?;
     let meta = stream::encode_meta(state.hash(), &stream::decode_meta(&manifest.meta).ok()?.1);
     let id = (group, index, manifest.term);

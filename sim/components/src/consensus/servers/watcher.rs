@@ -66,7 +66,7 @@ pub(super) fn tap(watcher: &Arc<Mutex<Watcher>>, log: &StepLog, server: u32) -> 
     let mut tap =
         Tap::new(move |group, handle, _| drop(lock(&on_start).process(server).handles.insert(group, handle)));
     tap.on_apply = Some(Arc::new(move |index, command, _, state, _| {
-        lock(&on_apply).commands.entry((state.group(), index)).or_insert_with(|| command.kind.clone());
+        lock(&on_apply).commands.entry((state.layout.group(), index)).or_insert_with(|| command.kind.clone());
     }));
     tap.on_journal = Some(Arc::new(move |change| log.report(lock(&on_journal).on_journal(server, change))));
     tap

@@ -117,7 +117,8 @@ impl Audit {
             return Ok(());
         }
         // Failures change the target of a repair, but never put it off.
-        let expected = view.orders(&FailureHistory::default(), &Vec::from_iter(view.state.slices_from(None)));
+        let expected =
+            view.orders(&FailureHistory::default(), &Vec::from_iter(view.state.data.slices_from(None)));
         let repaired = |orders: &[Order]| {
             BTreeSet::from_iter(
                 orders.iter().filter(|order| order.reason == Reason::Missing).map(|order| order.slice.slice),
@@ -135,8 +136,11 @@ impl Audit {
             Request::Summarize(_) | Request::Verify(_) => {}
             Request::Rebuild(request) => self.on_rebuild(call, request)?,
             Request::Delete(request) => {
-                ensure!(self.state.may_delete_parts(), "parts are deleted before the restore is confirmed");
-                same("the generation", request.generation, self.state.generation())?;
+                ensure!(
+                    self.state.backups.may_delete_parts(),
+                    "parts are deleted before the restore is confirmed"
+                );
+                same("the generation", request.generation, self.state.backups.generation())?;
                 for part in request.parts.iter().map(|name| part_id(name.slice, name.index)) {
                     match request.mark {
                         Some(_) => self.check_stray(call, part)?,
@@ -184,7 +188,7 @@ impl Audit {
     /// A stray goes only after other servers have verified all parts, and long after its move.
     fn check_stray(&self, call: &Exchange, part: PartId) -> Checked {
         // The part may have come back during the check. The mark then protects it.
-        let Some(info) = self.state.slice(part.slice) else { return Ok(()) };
+        let Some(info) = self.state.data.slice(part.slice) else { return Ok(()) };
         for (index, _) in located(&info) {
             let other = PartId { index, ..part };
             let mut verified = self.term.verified.range((other, ServerId(0))..=(other, ServerId(u64::MAX)));
@@ -219,7 +223,7 @@ impl Audit {
 
     fn is_alive(&self, server: ServerId, now: Instant) -> bool {
         let is_recent = |at: &Instant| now + SLACK < *at + self.config.registry.silent_after;
-        self.state.chunk_server(server).is_some() && self.term.heartbeats.get(&server).is_some_and(is_recent)
+        self.state.disks.get(server).is_some() && self.term.heartbeats.get(&server).is_some_and(is_recent)
     }
 
     pub(super) fn on_command(
@@ -230,7 +234,7 @@ impl Audit {
         state: &State,
     ) -> Checked {
         self.state = state.clone();
-        state.garbage().for_each(|(slice, _)| _ = self.released.entry(slice).or_insert(now));
+        state.data.garbage().for_each(|(slice, _)| _ = self.released.entry(slice).or_insert(now));
         match *kind {
             CommandKind::MovePart { slice, index, source, target: Some(target) } if *reply == Reply::Done => {
                 let part = PartId { slice, index };
@@ -251,7 +255,7 @@ impl Audit {
                 let has_just_failed = self.term.undeleted.iter().any(|((slice, server), end)| {
                     slices.contains(slice) && now < *end + SLACK && self.is_alive(*server, now)
                 });
-                ensure!(state.may_delete_parts() && !has_just_failed, "{slices:?} still have parts");
+                ensure!(state.backups.may_delete_parts() && !has_just_failed, "{slices:?} still have parts");
             }
             CommandKind::Backup(BackupCommand::Begin) => self.backup_began = now,
             CommandKind::Backup(BackupCommand::Abort { .. }) if *reply == Reply::Done => {

@@ -81,7 +81,7 @@ impl Disks {
                 parts_on(state, server).for_each(|part| self.disturb_part(rng, state, (server, part), target))
             }
             _ => {
-                let Some(info) = pick_any(rng, state.slices_from(None)) else { return };
+                let Some(info) = pick_any(rng, state.data.slices_from(None)) else { return };
                 for (index, server) in located(&info) {
                     let target = *rng.pick(servers);
                     self.disturb_part(rng, state, (server, PartId { slice: info.slice, index }), target);
@@ -121,11 +121,14 @@ impl Disks {
 
     /// Slices with enough intact parts have no bad one. Only pending and incomplete slices have unassigned parts.
     pub(super) fn check_healed(&self, state: &State) -> Checked {
-        ensure!(state.garbage_count() + state.held_count() == 0, "deleted slices are not forgotten");
+        ensure!(
+            state.data.garbage_count() + state.data.held_count() == 0,
+            "deleted slices are not forgotten"
+        );
         let mut rest =
-            Vec::from_iter(self.parts.keys().filter(|(server, _)| state.chunk_server(*server).is_some()));
-        for info in state.slices_from(None) {
-            let kept = located(&info).filter(|(_, server)| state.chunk_server(*server).is_some());
+            Vec::from_iter(self.parts.keys().filter(|(server, _)| state.disks.get(*server).is_some()));
+        for info in state.data.slices_from(None) {
+            let kept = located(&info).filter(|(_, server)| state.disks.get(*server).is_some());
             let (intact, bad): (Vec<_>, Vec<_>) = kept
                 .map(|(index, server)| (server, PartId { slice: info.slice, index }))
                 .partition(|key| self.intact_length(*key) == part_length(state, key.1));
@@ -188,7 +191,7 @@ impl Disks {
 
     /// Does each registered server have exactly its assigned parts, all intact?
     pub(super) fn agree_with(&self, state: &State) -> bool {
-        state.chunk_servers().all(|(server, _)| {
+        state.disks.all().all(|(server, _)| {
             let stored = self.parts.keys().filter(|(holder, _)| *holder == server);
             stored
                 .map(|key| (key.1, self.intact_length(*key)))

@@ -47,7 +47,7 @@ impl World {
             return Ok(());
         }
         self.drive_deposed(|leader, cx| {
-            if cx.state.group() == target && !message.needs_confirmed_leader() {
+            if cx.state.layout.group() == target && !message.needs_confirmed_leader() {
                 leader.receive(cx, source, message.clone());
             }
         })
@@ -62,7 +62,7 @@ impl World {
             let mut outputs = Vec::new();
             input(leader, &mut Context { state, now: self.now, outputs: &mut outputs });
             outputs.retain(|output| !matches!(output, Output::Propose(_)));
-            all.extend(outputs.into_iter().map(|output| (state.group(), output)));
+            all.extend(outputs.into_iter().map(|output| (state.layout.group(), output)));
         }
         all.into_iter().try_for_each(|(id, output)| self.execute(id, output))
     }

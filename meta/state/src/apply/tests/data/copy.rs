@@ -84,7 +84,7 @@ fn a_copy_in_another_directory_outlives_its_source() {
     shard.run(2, copy((source, 0), (target, 0), 100)).unwrap();
     shard.run(3, Op::Punch { inode: source, offset: 0, length: 1_000 }).unwrap();
     assert_eq!(shard.layout(target), "0..100=x1+0");
-    assert_eq!(shard.state.slices_from(None).filter(|info| info.slice.counter() == 1).count(), 1);
+    assert_eq!(shard.state.data.slices_from(None).filter(|info| info.slice.counter() == 1).count(), 1);
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn random_operations_match_a_per_byte_model() {
         shard.delete_all();
         let seen = bytes.iter().flat_map(|bytes| bytes.bytes.values());
         let seen: BTreeSet<SliceId> = seen.map(|(slice, _)| *slice).collect();
-        assert_eq!(shard.state.slices_from(None).count(), seen.len(), "seed {seed}");
+        assert_eq!(shard.state.data.slices_from(None).count(), seen.len(), "seed {seed}");
     }
 }
 

@@ -36,7 +36,7 @@ impl Shard {
         let (target, mut offset) = (self.grant(inode, 1), 0);
         let place = |inline: &SliceId| {
             let place = InlinePlace { inline: *inline, offset };
-            offset += self.state.slice(*inline).map_or(5, |info| info.length);
+            offset += self.state.data.slice(*inline).map_or(5, |info| info.length);
             place
         };
         let places = slices.iter().map(place).collect();
@@ -68,8 +68,8 @@ fn the_map_of_a_file_has_the_bytes_of_inline_slices() {
     assert_eq!((attr.size, extents.len()), (10, 2));
     assert_eq!(infos, [inline(slices[0], b"hello"), inline(slices[1], b"world")]);
     assert_eq!(shard.state.slice_state(slices[0]), SliceState::Inline);
-    assert_eq!(shard.state.slices_from(None).count(), 0, "no slice is on chunk servers");
-    assert_eq!((shard.state.usage().stored, shard.state.usage().inline), (0, 10));
+    assert_eq!(shard.state.data.slices_from(None).count(), 0, "no slice is on chunk servers");
+    assert_eq!((shard.state.data.usage().stored, shard.state.data.usage().inline), (0, 10));
     assert_eq!(check(&shard.state), Ok(()));
 }
 
@@ -121,7 +121,7 @@ fn an_inline_slice_is_freed_with_its_last_extent() {
     assert_eq!(shard.state.slice_state(slices[0]), SliceState::Forgotten);
     shard.write(file, 0, 10);
     assert_eq!(shard.state.slice_state(newer), SliceState::Forgotten);
-    assert_eq!((shard.state.inline_memory(), shard.state.garbage_count()), (0, 0));
+    assert_eq!((shard.state.data.inline_memory(), shard.state.data.garbage_count()), (0, 0));
     assert_eq!(check(&shard.state), Ok(()));
 }
 
@@ -133,7 +133,7 @@ fn storing_an_inline_slice_redirects_all_its_extents() {
     shard.run(2, Op::Punch { inode: file, offset: 2, length: 1 }).unwrap();
     let gone = shard.write_inline(file, 20, b"early");
     let late = shard.write_inline(file, 20, b"later");
-    assert_eq!(shard.state.inline_memory(), 15 + 3 * INLINE_RECORD_BYTES);
+    assert_eq!(shard.state.data.inline_memory(), 15 + 3 * INLINE_RECORD_BYTES);
     let (target, done) = shard.store(file, &[slices[0], gone, slices[1]], 15);
     assert!(done.is_ok(), "{done:?}");
     let (number, late_number) = (target.counter(), late.counter());
@@ -234,7 +234,7 @@ fn a_removed_file_leaves_no_inline_slice() {
             4,
             Op::Create { parent: InodeId::ROOT, name: named("h"), mode: 0, umasked: 0, uid: 0, gid: 0 },
         ));
-    assert_eq!((file.size, shard.state.inline_memory()), (0, 0));
+    assert_eq!((file.size, shard.state.data.inline_memory()), (0, 0));
     assert_eq!(check(&shard.state), Ok(()));
 }
 
@@ -316,5 +316,5 @@ fn a_slice_is_mixed_for_the_files_that_never_had_all_of_it() {
     shard.state = restore(image(&shard.state)).unwrap();
     assert_eq!([mixed(&shard, hello), mixed(&shard, world)], [[false, false], [false, true]]);
     [file, copy].into_iter().for_each(|inode| _ = shard.truncate(inode, 0));
-    assert_eq!((shard.state.slice_marks.len(), check(&shard.state)), (0, Ok(())));
+    assert_eq!((shard.state.data.slice_marks.len(), check(&shard.state)), (0, Ok(())));
 }

@@ -1,7 +1,7 @@
 //! Which parts the state assigns to each chunk server, and their totals. Derived from the live slices, slot by slot.
 
 use crate::store::by_slot::{Partitioned, Summand};
-use crate::{Live, SliceChange, State, fields};
+use crate::{Data, Live, SliceChange, State, fields};
 use mooseng_core::class::StorageClass;
 use mooseng_core::erasure::Layout;
 use mooseng_core::id::{PartId, ServerId, SliceId, Slot};
@@ -73,7 +73,7 @@ impl Live {
     }
 }
 
-impl State {
+impl Data {
     /// Unlike the free space in heartbeats, this changes with the commit that adds, moves or frees a part.
     pub fn part_bytes(&self, server: ServerId) -> u64 {
         self.part_totals.total(&server).bytes
@@ -94,11 +94,6 @@ impl State {
 
     pub fn slots_with_parts(&self) -> impl Iterator<Item = Slot> {
         self.part_totals.by_slot().partitions().map(|(slot, _)| slot)
-    }
-
-    /// The number of live slices on chunk servers, held ones included.
-    pub fn stored_slices(&self) -> u64 {
-        self.live.len().saturating_sub(self.inline.len() + self.remote_slices_count()) as u64
     }
 
     /// The slices in buckets that files refer to.
@@ -169,15 +164,22 @@ impl State {
         (self.part_totals, self.class_totals, self.server_slices) = Default::default();
         self.live.clone().iter().for_each(|(slice, live)| self.index_slice(*slice, live));
     }
+}
+
+impl State {
+    /// The number of live slices on chunk servers, held ones included.
+    pub fn stored_slices(&self) -> u64 {
+        self.data.live.len().saturating_sub(self.data.inline.len() + self.remote_slices_count()) as u64
+    }
 
     pub(crate) fn check_part_index(&self) -> Result<(), String> {
         let mut rebuilt = self.clone();
-        rebuilt.rebuild_part_index();
-        let [own, expected] =
-            [self, &rebuilt].map(|state| state.server_slices.partitions().flat_map(|(_, sets)| sets.iter()));
+        rebuilt.data.rebuild_part_index();
+        let [own, expected] = [self, &rebuilt]
+            .map(|state| state.data.server_slices.partitions().flat_map(|(_, sets)| sets.iter()));
         if own.eq(expected)
-            && self.part_totals == rebuilt.part_totals
-            && self.class_totals == rebuilt.class_totals
+            && self.data.part_totals == rebuilt.data.part_totals
+            && self.data.class_totals == rebuilt.data.class_totals
         {
             return Ok(());
         }
