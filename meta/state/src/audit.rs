@@ -5,7 +5,7 @@
 use crate::command::Reply;
 use crate::store::field::keyed_records;
 use crate::store::subject::subject;
-use crate::{Hosts, State, StateTable, fields};
+use crate::{Hosts, SmallTable, fields};
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::Refusal;
@@ -16,7 +16,7 @@ subject! {
     /// The hashes of the metaloggers' audit logs.
     pub struct Chains {
         tables {
-            chains: StateTable<crate::audit::ChainRecord>,
+            chains: SmallTable<crate::audit::ChainRecord>,
         }
     }
 }

@@ -3,7 +3,7 @@
 use crate::command::Reply;
 use crate::store::field::keyed_records;
 use crate::store::subject::subject;
-use crate::{SliceTime, State, StateTable, fields};
+use crate::{SliceTime, SmallTable, State, fields};
 use mooseng_core::class::{CLASSES_MAX, ClassDefinition, ClassId, Classes};
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::label::Label;
@@ -14,7 +14,7 @@ subject! {
     /// The named storage classes.
     pub struct NamedClasses {
         tables {
-            records: StateTable<ClassDefinition> => pub(crate) records,
+            records: SmallTable<ClassDefinition> => pub(crate) records,
         }
     }
 }

@@ -112,6 +112,7 @@ pub use store::field::Field;
 pub(crate) use store::field::Keyed;
 pub(crate) use store::record::StateRecord;
 pub use store::record::{Reader, Sink};
+pub use store::small_table::SmallTable;
 pub use store::table::StateTable;
 pub(crate) use store::tables::{Table, TableVisitor};
 pub use transaction::Transactions;

@@ -1,11 +1,11 @@
 //! Cluster-wide settings, which `mooseng set` changes. A setting that is not set has no record, and each server then
 //! follows its own configuration.
 
+use crate::State;
 use crate::command::Reply;
-use crate::fields;
 use crate::store::field::keyed_records;
 use crate::store::subject::subject;
-use crate::{State, StateTable};
+use crate::{SmallTable, fields};
 use mooseng_core::label::Label;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::schedule::PointSchedule;
@@ -15,7 +15,7 @@ subject! {
     /// The cluster-wide settings that are set.
     pub struct Settings {
         tables {
-            records: StateTable<SettingValue> => pub(crate) records,
+            records: SmallTable<SettingValue> => pub(crate) records,
         }
     }
 }

@@ -1,69 +1,30 @@
 //! The list of all subjects, and the lookups that span them.
 
-use crate::backup::generation::Generation;
-use crate::backup::{BackupRecord, slot_backups};
-use crate::data::extent_table::ExtentTable;
-use crate::data::formats::FormatTotal;
-use crate::data::loans::{Borrowed, Loan, LoanSerial};
-use crate::data::part_index::{ClassTotal, PartTotal};
-use crate::data::recent::{FileChange, Recent, SliceChange};
-use crate::data::rewrite::Alias;
-use crate::data::slice_sets::SliceSets;
-use crate::delegations::{AppliedChange, Delegation, Tenure};
-use crate::exports::{AccessKeys, ExportRecord};
-use crate::groups::layout;
-use crate::groups::membership::{Membership, Owners};
-use crate::hosts::{
-    AuthorityRecord, BrokerRecord, CertifiedClient, DataPath, HostRecord, InvitedPrincipal, NextNumber,
-    RevokedPrincipal, RotationRecord, TokenRecord,
-};
+use crate::delegations::AppliedChange;
 use crate::namespace::entry;
-use crate::namespace::inode_table::{InodeTable, OwnerSums};
-use crate::owner_quota::{OwnerCap, OwnerQuotasUsed};
-use crate::quota::allowance::Allowance;
-use crate::quota::border::{Batch, Receipt};
-use crate::quota::names::FurtherNames;
-use crate::quota::orphan_limit::OrphanLimit;
-use crate::quota::orphans::RemovedDirectory;
-use crate::quota::recount::Recount;
-use crate::quota::totals::{Total, Unpropagated, Unsent};
-use crate::quota::version::QuotaVersion;
-use crate::setting::SettingValue;
 use crate::slots::disposal::Disposal;
-use crate::snapshots::catalog;
-use crate::store::by_slot::{BySlot, Partition, Partitioned, SlotSums};
+use crate::store::by_slot::{Partition, Partitioned};
 use crate::store::digest::Digest;
-use crate::store::edits::{Editable, RecordEdit, RecordEdits, edits};
+use crate::store::edits::{Editable, RecordEdit, RecordEdits};
 use crate::store::subject::{SlotSubject, Subject, assert_distinct};
 use crate::store::subjects::subjects;
 use crate::store::summary::Summary;
-use crate::store::tracked::Tracked;
-use crate::store::tree::Tree;
-use crate::trash::{EarlyPurge, RemovedName, TrashItem, TrashQueue, TrashTotal, TrashedInode};
-use crate::volumes::{DecodedFederation, FederationPart, RecordPart};
 use crate::{
-    AllocatedReplica, Amount, AnswerKey, Arrival, Balancing, CachedReply, CachingSession, CallId,
-    ChunkServerRecord, CommitRecord, Counter, Cut, Departure, EntryKey, EntryLookup, EntryRecord, ExtentKey,
-    Garbage, Inline, Inode, InodeWithAcl, Intent, IntentId, Item, Live, LockTable, Nonce, Orphan, Pending,
-    Placement, Reader, Rebalance, ServerMode, SessionRecord, Shortage, SliceCounter, SliceMark, SlotSet,
-    StateConfig, StateRecord, StateTable, SymlinkTarget, Table, TableVisitor, Usage, Xattr, XattrKey, fields,
+    AnswerKey, EntryKey, EntryLookup, Inode, Reader, Shortage, SlotSet, StateConfig, StateRecord, Table,
+    TableVisitor, fields,
 };
 use crate::{
     Backups, Chains, Data, Delegations, Disks, Exports, Hosts, Keys, LastMoves, Layout, Locks, Moves,
     NamedClasses, Namespace, OwnerQuotas, Payer, Quotas, Sessions, Settings, Snapshots, Transactions, Trash,
-    Undo, Volumes, hierarchy, undo,
+    Undo, Volumes, hierarchy,
 };
 use mooseng_core::age::ClockHistory;
-use mooseng_core::class::ClassDefinition;
 use mooseng_core::codec::{COUNT_MAX, Field};
-use mooseng_core::delegation::Budget;
-use mooseng_core::id::{GroupId, IdKind, InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot, VolumeId};
-use mooseng_core::key::WrappedKey;
+use mooseng_core::id::{GroupId, IdKind, InodeId, ReplicaId, SessionId, Slot, VolumeId};
 use mooseng_core::level::Level;
-use mooseng_core::namespace::{Acl, Attr, FileKind, Name, Quota, Refusal};
-use mooseng_core::slot_table::Ownership;
+use mooseng_core::namespace::{Attr, Name, Refusal};
+use mooseng_core::probe;
 use mooseng_core::time::{Stamp, WallTime};
-use mooseng_core::{plant, probe};
 use mooseng_volume::Change;
 use std::sync::Arc;
 

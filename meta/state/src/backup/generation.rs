@@ -8,9 +8,9 @@
 
 use crate::store::field::keyed_records;
 use crate::{Backups, fields};
-use crate::{Counter, SliceCounter, State, StateTable, hosts};
+use crate::{State, hosts};
 use mooseng_core::codec::COUNT_MAX;
-use mooseng_core::id::{ReplicaId, SessionId, Slot};
+use mooseng_core::id::{ReplicaId, SessionId};
 use mooseng_core::plant;
 use mooseng_core::time::{Stamp, WallTime};
 

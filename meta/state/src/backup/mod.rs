@@ -26,13 +26,12 @@ use crate::backup::generation::Generation;
 use crate::command::{BackupCommand, Reply};
 use crate::store::field::keyed_records;
 use crate::store::subject::subject;
-use crate::{BySlot, HeldBackups, Scalars, Settings, State, StateTable, fields};
-use mooseng_core::codec::COUNT_MAX;
+use crate::{BySlot, HeldBackups, Scalars, Settings, SmallTable, State, StateTable, fields};
 use mooseng_core::id::{GroupId, SliceId};
 use mooseng_core::namespace::Refusal;
+use mooseng_core::plant;
 use mooseng_core::setting::{BACKUPS_HELD, BACKUPS_HELD_MAX, Setting};
 use mooseng_core::time::WallTime;
-use mooseng_core::{plant, probe};
 
 subject! {
     /// The backups and restore points whose data are kept, and the last restore.
@@ -41,9 +40,9 @@ subject! {
             slot_backups: BySlot<StateTable<slot_backups::SlotBackups>>,
         }
         tables {
-            records: StateTable<BackupRecord>,
-            points: StateTable<crate::backup::points::Point>,
-            generation: StateTable<Generation>,
+            records: SmallTable<BackupRecord>,
+            points: SmallTable<crate::backup::points::Point>,
+            generation: SmallTable<Generation>,
         }
         values {
             /// The log index of the last `EndBackups`.
@@ -142,7 +141,7 @@ impl State {
     /// Holds the backup that is being restored, and no other. The lost history may have released the others.
     fn hold_only(&mut self, index: u64, time: WallTime) {
         if self.layout.group() == GroupId::ROOT {
-            self.backups.records = StateTable::default();
+            self.backups.records = SmallTable::default();
             self.backups.records.insert(index, BackupRecord { stage: BackupStage::Complete, time });
         }
         self.backups.end(&self.scalars, &HeldBackups { map_index: u64::MAX, backups: [index].into() });
@@ -154,7 +153,7 @@ impl State {
 
     /// Ends the holds that the lost history may have released, after the restore of a point.
     fn hold_nothing(&mut self) {
-        self.backups.records = StateTable::default();
+        self.backups.records = SmallTable::default();
         self.backups.end(&self.scalars, &HeldBackups { map_index: u64::MAX, backups: [].into() });
         for (slice, _) in self.data.held().clone().iter() {
             self.data.free(&self.backups, *slice);

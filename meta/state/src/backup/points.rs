@@ -10,12 +10,10 @@
 //! named by the log index of its `Begin`, and holds slices as a backup does.
 
 use crate::store::field::keyed_records;
-use crate::{Backups, Layout, Settings, State, StateTable, Table, fields};
+use crate::{Backups, Layout, Settings, SmallTable, State, Table, fields};
 use mooseng_core::id::GroupId;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::probe;
-use mooseng_core::schedule::PointSchedule;
-use mooseng_core::setting::Setting;
 use mooseng_core::time::WallTime;
 use std::collections::BTreeMap;
 
@@ -95,7 +93,7 @@ impl Backups {
     /// Releases all points if the schedule is off. A shorter schedule takes effect with the next point.
     pub(crate) fn follow_point_schedule(&mut self, settings: &Settings) {
         if settings.point_schedule().shortest_period().is_none() {
-            self.points = StateTable::default();
+            self.points = SmallTable::default();
         }
     }
 }

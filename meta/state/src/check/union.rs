@@ -1,8 +1,7 @@
 //! Checks that the states of all groups form one namespace.
 
 use super::{Defects, check_namespace};
-use crate::store::by_slot::{BySlot, SlotKey};
-use crate::{Inode, State, StateRecord, StateTable};
+use crate::State;
 
 /// Joins the inodes, entries, orphans, symlink targets and ACLs of all groups, and checks that they form one tree
 /// with correct link counts. Committed transactions count as resolved.

@@ -4,7 +4,7 @@
 
 use crate::command::Reply;
 use crate::store::field::keyed_records;
-use crate::{Disks, State, fields};
+use crate::{Disks, fields};
 use mooseng_core::id::ServerId;
 use mooseng_core::label::Label;
 use mooseng_core::namespace::Refusal;

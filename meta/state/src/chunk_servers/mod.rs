@@ -12,17 +12,17 @@ pub(crate) mod record;
 pub(crate) mod set_mode;
 
 use crate::store::subject::subject;
-use crate::{ChunkServerRecord, Rebalance, ServerMode, StateTable};
+use crate::{ChunkServerRecord, Rebalance, ServerMode, SmallTable};
 
 subject! {
     /// The chunk servers: one for each disk, and the buckets.
     pub struct Disks {
         tables {
-            chunk_servers: StateTable<ChunkServerRecord> => pub chunk_servers,
+            chunk_servers: SmallTable<ChunkServerRecord> => pub chunk_servers,
             /// The chunk servers that are draining, in maintenance or retired.
-            server_modes: StateTable<ServerMode>,
-            rebalance: StateTable<Rebalance>,
-            buckets: StateTable<crate::chunk_servers::buckets::BucketRecord> => pub(crate) buckets,
+            server_modes: SmallTable<ServerMode>,
+            rebalance: SmallTable<Rebalance>,
+            buckets: SmallTable<crate::chunk_servers::buckets::BucketRecord> => pub(crate) buckets,
         }
     }
 }

@@ -4,7 +4,7 @@
 use crate::fields;
 use crate::hosts::HostRecord;
 use crate::store::field::keyed_records;
-use crate::{Disks, Scalars, State};
+use crate::{Disks, Scalars};
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::id::ServerId;
 use mooseng_core::setting::Drain;

@@ -3,7 +3,6 @@
 use crate::{ChunkServerRecord, Disks, State};
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::label::{Label, Labels};
-use mooseng_core::setting::Setting;
 
 impl ChunkServerRecord {
     /// `None` is the pool of all disks.

@@ -3,7 +3,7 @@
 use crate::command::{RebalanceChange, Reply};
 use crate::fields;
 use crate::store::field::keyed_records;
-use crate::{Disks, Scalars, State};
+use crate::{Disks, Scalars};
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::plant;

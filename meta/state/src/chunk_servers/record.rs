@@ -1,10 +1,10 @@
 //! A disk's replicated record: its chunk server, rack and kind. Liveness and free space come from heartbeats and
 //! are only in the leader's memory.
 
+use crate::fields;
 use crate::hosts::chunk_process;
 use crate::store::field::keyed_records;
-use crate::{Disks, State};
-use crate::{StateTable, fields};
+use crate::{Disks, SmallTable, State};
 use mooseng_core::id::ServerId;
 use mooseng_core::label::{DiskKind, Labels};
 
@@ -47,7 +47,7 @@ impl Disks {
     /// What a further group of a restored cluster begins with. Without the last rebalance, it would take an ended one for
     /// a new order.
     pub(crate) fn for_further_group(&self) -> Self {
-        Self { buckets: StateTable::default(), ..self.clone() }
+        Self { buckets: SmallTable::default(), ..self.clone() }
     }
 
     pub fn unregister(&mut self, server: ServerId) {

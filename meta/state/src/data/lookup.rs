@@ -5,15 +5,15 @@ use super::cut::VisibleExtents;
 use super::recent::{FileChange, SliceChange, is_thinned};
 use crate::store::by_slot::{SlotSums, Summand};
 use crate::{
-    Backups, Data, ExtentKey, ExtentRecord, Garbage, Layout, Live, Namespace, PartServers, Pending,
-    SliceCounter, SliceTime, SlotSet, State,
+    Backups, Data, ExtentKey, ExtentRecord, Garbage, Layout, Live, PartServers, Pending, SliceCounter,
+    SliceTime, SlotSet, State,
 };
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::key::SliceSecret;
 use mooseng_core::namespace::{FileExtent, SliceInfo};
-use mooseng_core::{plant, probe};
+use mooseng_core::plant;
 
 /// The plain bytes of live slices, each counted once however many parts it has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

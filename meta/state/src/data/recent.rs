@@ -2,8 +2,8 @@
 //!
 //! They are neither hashed nor in an image. A reader that is new or has fallen behind scans everything once.
 
+use crate::Data;
 use crate::store::tree::Tree;
-use crate::{Data, State};
 use mooseng_core::id::{InodeId, SliceId, Slot};
 use mooseng_core::limit;
 

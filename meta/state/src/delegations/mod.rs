@@ -43,8 +43,10 @@ subject! {
             reserved_ids: Tree<InodeId, InodeId>,
             /// The directories of the ended tenures, each with its tenure's key.
             ended_directories: Tree<(InodeId, (u64, u64)), ()>,
-            /// One value: the budgets of all tenures.
-            budget_sum: Tree<(), Budget>,
+        }
+        values {
+            /// The budgets of all tenures.
+            budget_sum: Budget = Budget::default(),
         }
     }
 }
@@ -153,7 +155,7 @@ impl Delegations {
 
     /// The sum of the budgets of all tenures.
     pub fn budgets(&self) -> Budget {
-        self.budget_sum.get(&()).copied().unwrap_or_default()
+        self.budget_sum
     }
 
     /// The delegated directory in which the holder may have created this file, although no batch has reported that.
@@ -200,7 +202,7 @@ impl Delegations {
         let sum = self.budgets().checked_sub(before).unwrap_or_default();
         let metadata_bytes = sum.metadata_bytes.saturating_add(after.metadata_bytes);
         let inline_bytes = sum.inline_bytes.saturating_add(after.inline_bytes);
-        self.budget_sum.insert((), Budget { metadata_bytes, inline_bytes });
+        self.budget_sum = Budget { metadata_bytes, inline_bytes };
     }
 
     fn add(&mut self, directory: InodeId, session: SessionId) {

@@ -6,7 +6,7 @@ pub mod residence;
 use crate::command::Reply;
 use crate::store::field::keyed_records;
 use crate::store::subject::subject;
-use crate::{Keyed, Nonce, State, StateTable, fields};
+use crate::{Keyed, Nonce, SmallTable, State, StateTable, fields};
 use mooseng_core::capability::{Key, PartAccess, PrincipalId};
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::export::{Export, ExportRule};
@@ -20,7 +20,7 @@ subject! {
         tables {
             records: StateTable<ExportRecord> => pub records,
             /// One record, once the leader has drawn keys.
-            access_keys: StateTable<AccessKeys>,
+            access_keys: SmallTable<AccessKeys>,
         }
     }
 }

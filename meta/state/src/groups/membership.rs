@@ -1,8 +1,7 @@
 //! Which group a state belongs to, and which slots it owns.
 
-use crate::data::loans::LoanSerial;
 use crate::store::field::keyed_records;
-use crate::{AllocatedReplica, Layout, Nonce, Scalars, SlotSet, State, StateConfig, StateTable, fields};
+use crate::{AllocatedReplica, Layout, Nonce, SlotSet, SmallTable, State, StateConfig, fields};
 use mooseng_core::id::{GroupId, IdKind, InodeId, ReplicaId, SLOTS, ServerId, Slot};
 use mooseng_core::slot_table::{Ownership, SlotTable};
 use std::sync::Arc;
@@ -128,15 +127,15 @@ impl Layout {
     }
 
     pub(crate) fn forget_replicas(&mut self) {
-        self.replicas = StateTable::default();
+        self.replicas = SmallTable::default();
     }
 
     /// Drops all that refers to the number or the log of a group.
     pub(crate) fn forget_groups(&mut self) {
-        self.added_groups = StateTable::default();
-        self.placed_leaders = StateTable::default();
-        self.placements = StateTable::default();
-        self.removals = StateTable::default();
+        self.added_groups = SmallTable::default();
+        self.placed_leaders = SmallTable::default();
+        self.placements = SmallTable::default();
+        self.removals = SmallTable::default();
     }
 }
 
@@ -171,7 +170,8 @@ impl State {
         let counters = counters.chain(self.data.slice_counters().iter_from(&SLOTS).map(|(slot, _)| *slot));
         let mut volumes = SlotSet::from_iter(members.chain(counters.filter_map(Slot::new)));
         let group = self.layout.group();
-        let moved = self.layout.moved_slots.iter_from(&first).filter(|(_, line)| line.group == group);
+        let moved =
+            self.layout.moved_slots.iter_starting(Some(&first)).filter(|(_, line)| line.group == group);
         volumes.extend(moved.map(|(slot, _)| *slot));
         self.layout.slot_table().slots_of(group).take_while(move |slot| *slot < first).chain(volumes)
     }

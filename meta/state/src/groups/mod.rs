@@ -18,7 +18,7 @@ use crate::command::{Effect, GroupCommand, Plan, Reply, SlotCommand};
 use crate::delegations::{self, BatchTerms};
 use crate::sessions::{self, SessionRequest};
 use crate::store::subject::subject;
-use crate::{AllocatedReplica, Payer, Placement, State, StateTable, volumes};
+use crate::{AllocatedReplica, Payer, Placement, SmallTable, State, volumes};
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::id::{GroupId, IdKind, InodeId};
 use mooseng_core::namespace::{Op, Refusal};
@@ -29,15 +29,15 @@ subject! {
     /// The groups of the cluster, their servers, and the slots that each owns.
     pub struct Layout {
         tables {
-            replicas: StateTable<AllocatedReplica> => pub(crate) replicas,
+            replicas: SmallTable<AllocatedReplica> => pub(crate) replicas,
             /// One record, unless the state is vacant.
-            membership: StateTable<Membership>,
-            added_groups: StateTable<layout::AddedGroup>,
-            placed_leaders: StateTable<layout::PlacedLeader>,
-            placements: StateTable<Placement>,
-            removals: StateTable<crate::Removal>,
+            membership: SmallTable<Membership>,
+            added_groups: SmallTable<layout::AddedGroup>,
+            placed_leaders: SmallTable<layout::PlacedLeader>,
+            placements: SmallTable<Placement>,
+            removals: SmallTable<crate::Removal>,
             /// The owners of the slots that have moved. Only the lines of this group's own slots are always current.
-            moved_slots: StateTable<Ownership> => pub moved_slots,
+            moved_slots: SmallTable<Ownership> => pub moved_slots,
         }
         indexes {
             owners: Owners,

@@ -33,7 +33,7 @@ pub use rules::{
 };
 
 use crate::store::subject::subject;
-use crate::{State, StateTable};
+use crate::{SmallTable, State};
 use mooseng_core::env::Authority;
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{CertificateAuthority, IdentityError, MasterKey, Principal, PrivateKey, Role};
@@ -44,17 +44,17 @@ subject! {
     /// The cluster's CA, its hosts, and the credentials that it has issued.
     pub struct Hosts {
         tables {
-            authority: StateTable<AuthorityRecord> => pub(crate) authority_table,
+            authority: SmallTable<AuthorityRecord> => pub(crate) authority_table,
             /// Join tokens, by the hash of their secret.
-            tokens: StateTable<TokenRecord> => pub tokens,
-            records: StateTable<HostRecord> => pub(crate) records,
-            revoked: StateTable<RevokedPrincipal> => pub revoked_table,
-            next_number: StateTable<NextNumber>,
-            rotation: StateTable<RotationRecord>,
-            invited: StateTable<InvitedPrincipal>,
-            certified: StateTable<CertifiedClient>,
-            brokers: StateTable<BrokerRecord>,
-            data_paths: StateTable<DataPath>,
+            tokens: SmallTable<TokenRecord> => pub tokens,
+            records: SmallTable<HostRecord> => pub(crate) records,
+            revoked: SmallTable<RevokedPrincipal> => pub revoked_table,
+            next_number: SmallTable<NextNumber>,
+            rotation: SmallTable<RotationRecord>,
+            invited: SmallTable<InvitedPrincipal>,
+            certified: SmallTable<CertifiedClient>,
+            brokers: SmallTable<BrokerRecord>,
+            data_paths: SmallTable<DataPath>,
         }
     }
 }

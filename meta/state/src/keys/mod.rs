@@ -19,7 +19,7 @@ pub use usage::KeyUses;
 
 use crate::store::field::keyed_records;
 use crate::store::subject::subject;
-use crate::{State, StateTable, fields};
+use crate::{SmallTable, State, fields};
 use bytes::Bytes;
 use mooseng_core::class::FileClass;
 use mooseng_core::key::{KeyName, KeyVersion};
@@ -30,9 +30,9 @@ subject! {
     /// The keys of file data.
     pub struct Keys {
         tables {
-            key_versions: StateTable<crate::keys::KeyRecord> => pub(crate) key_versions,
+            key_versions: SmallTable<crate::keys::KeyRecord> => pub(crate) key_versions,
             /// One record, once the cluster has had a key.
-            key_counters: StateTable<crate::keys::KeyCounters>,
+            key_counters: SmallTable<crate::keys::KeyCounters>,
         }
     }
 }
@@ -77,7 +77,7 @@ keyed_records! {
 #[derive(Clone, Default)]
 pub struct ClassKeys {
     counters: KeyCounters,
-    versions: StateTable<KeyRecord>,
+    versions: SmallTable<KeyRecord>,
     newest: BTreeMap<KeyName, KeyVersion>,
     default: Option<KeyVersion>,
     /// The current version for each named class.

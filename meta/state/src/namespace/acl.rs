@@ -1,7 +1,7 @@
 //! ACLs: one record for each. An inode without any has no record, and is never looked up here.
 
 use crate::store::field::keyed_records;
-use crate::{Inode, Namespace, State};
+use crate::{Inode, Namespace};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::permission::WithAcl;
 use mooseng_core::namespace::{Acl, AclKind, AclSummary, FileKind, Refusal};

@@ -1,12 +1,11 @@
 //! Reads inodes and entries.
 
 use crate::store::summary::Summary;
-use crate::{Counter, EntryKey, EntryRecord, Inode, InodeWithAcl, Keyed, Namespace, Xattr, XattrKey};
+use crate::{Counter, EntryKey, EntryRecord, Inode, InodeWithAcl, Namespace, Xattr, XattrKey};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, FileKind, Refusal};
 use mooseng_core::owner::{Owner, OwnerUse};
-use mooseng_core::time::WallTime;
-use mooseng_core::{plant, probe};
+use mooseng_core::plant;
 
 impl Namespace {
     /// Unlinked inodes that are not collected yet, starting after `after`.

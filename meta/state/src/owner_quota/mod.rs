@@ -16,7 +16,7 @@ use crate::namespace::inode_table::{Charge, OwnerSums};
 use crate::store::field::keyed_records;
 use crate::store::subject::subject;
 use crate::store::tree::Tree;
-use crate::{State, StateTable, fields};
+use crate::{SmallTable, State, StateTable, fields};
 use mooseng_core::id::GroupId;
 use mooseng_core::namespace::{Quota, QuotaLimits, Refusal};
 use mooseng_core::owner::{OWNER_QUOTAS_MAX, Owner, OwnerUse};
@@ -26,7 +26,7 @@ subject! {
     pub struct OwnerQuotas {
         tables {
             owner_caps: StateTable<OwnerCap>,
-            owner_quotas_used: StateTable<OwnerQuotasUsed>,
+            owner_quotas_used: SmallTable<OwnerQuotasUsed>,
         }
     }
 }

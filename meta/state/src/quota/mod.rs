@@ -36,7 +36,7 @@ use crate::store::field::keyed_records;
 use crate::store::subject::subject;
 use crate::store::tracked::Tracked;
 use crate::store::tree::Tree;
-use crate::{Amount, BySlot, Hierarchy, Layout, Scalars, State, StateTable};
+use crate::{Amount, BySlot, Hierarchy, Layout, Scalars, SmallTable, StateTable};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Limit, Quota, QuotaLimits};
 use mooseng_core::time::WallTime;
@@ -58,11 +58,11 @@ subject! {
             /// Differences on their way to the totals, in three stages. They may be for any group's directories.
             unpropagated: StateTable<Unpropagated>,
             unsent: StateTable<Unsent>,
-            batches: StateTable<Batch>,
+            batches: SmallTable<Batch>,
             /// The files whose size is not yet counted under all their names.
             recounts: StateTable<Recount>,
             allowances: StateTable<Allowance>,
-            quota_version: StateTable<QuotaVersion>,
+            quota_version: SmallTable<QuotaVersion>,
         }
         indexes {
             /// The quotas whose use the current command has changed.

@@ -1,7 +1,7 @@
 //! Carries the new size of a file with hard links to the totals of its directories, a few names per command.
 
 use crate::store::field::keyed_records;
-use crate::{Amount, Hierarchy, Inode, Namespace, Quotas, State, fields};
+use crate::{Amount, Hierarchy, Inode, Namespace, Quotas, fields};
 use mooseng_core::id::InodeId;
 
 /// Max directories in which one command recounts a file, besides that of its first name.

@@ -3,7 +3,7 @@
 //! So an allowance below no quota needs no renewal, and a cluster that has never had a quota needs no allowances.
 
 use crate::store::field::keyed_records;
-use crate::{Layout, Quotas, Scalars, State, fields};
+use crate::{Layout, Quotas, Scalars, fields};
 use mooseng_core::id::GroupId;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

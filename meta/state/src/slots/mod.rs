@@ -27,7 +27,7 @@ pub(crate) mod tests;
 pub use pieces::EditPieces;
 
 use crate::store::subject::subject;
-use crate::{Arrival, Balancing, Departure, SlotSet, State, StateTable};
+use crate::{Arrival, Balancing, Departure, SlotSet, SmallTable, State};
 use mooseng_core::id::Slot;
 use mooseng_core::limit;
 use mooseng_core::slot_table::Ownership;
@@ -37,10 +37,10 @@ subject! {
     pub struct Moves {
         tables {
             /// One record, while slots move out of this group.
-            departure: StateTable<Departure>,
+            departure: SmallTable<Departure>,
             /// The last move from each other group.
-            arrivals: StateTable<Arrival> => pub(crate) arrivals,
-            balancing: StateTable<Balancing>,
+            arrivals: SmallTable<Arrival> => pub(crate) arrivals,
+            balancing: SmallTable<Balancing>,
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use crate::store::by_slot::Partitioned;
 use crate::store::summary::Summary;
-use crate::{INLINE_RECORD_BYTES, SliceMark, SlotRecords, State, volumes};
+use crate::{SlotRecords, State, volumes};
 use mooseng_core::id::{SessionId, Slot};
 use mooseng_core::owner::OwnerUse;
 use mooseng_core::plant;

@@ -2,7 +2,7 @@
 
 use crate::store::field::keyed_records;
 use crate::store::tree::Tree;
-use crate::{Layout, Snapshots, State, StateTable, fields};
+use crate::{Layout, SmallTable, Snapshots, StateTable, fields};
 use bytes::Bytes;
 use mooseng_core::history::{Snapshot, SnapshotNumber};
 use mooseng_core::id::{GroupId, InodeId, VolumeId};
@@ -96,8 +96,8 @@ pub struct Catalog {
     records: StateTable<SnapshotRecord>,
     by_root: SnapshotsByRoot,
     by_name: SnapshotsByName,
-    pub(super) schedules: StateTable<super::ScheduleRecord>,
-    ended: StateTable<EndedRequest>,
+    pub(super) schedules: SmallTable<super::ScheduleRecord>,
+    ended: SmallTable<EndedRequest>,
     numbers: SnapshotNumbers,
 }
 

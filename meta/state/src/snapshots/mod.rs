@@ -15,8 +15,8 @@ pub use catalog::{
 pub use command::SnapshotCommand;
 pub use schedules::{SCHEDULES_MAX, ScheduleRecord};
 
-use crate::StateTable;
 use crate::store::subject::subject;
+use crate::{SmallTable, StateTable};
 
 subject! {
     /// The list of snapshots, and their schedules.
@@ -24,9 +24,9 @@ subject! {
         tables {
             records: StateTable<catalog::SnapshotRecord> => pub(crate) records,
             /// One record, once a snapshot was attempted.
-            catalog_numbers: StateTable<catalog::SnapshotNumbers>,
-            schedules: StateTable<crate::snapshots::ScheduleRecord> => pub(crate) schedules,
-            ended_requests: StateTable<catalog::EndedRequest>,
+            catalog_numbers: SmallTable<catalog::SnapshotNumbers>,
+            schedules: SmallTable<crate::snapshots::ScheduleRecord> => pub(crate) schedules,
+            ended_requests: SmallTable<catalog::EndedRequest>,
         }
         indexes {
             snapshots_by_root: catalog::SnapshotsByRoot,

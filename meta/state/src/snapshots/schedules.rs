@@ -2,7 +2,7 @@
 
 use super::{Catalog, SnapshotRecord, SnapshotRequest};
 use crate::store::field::keyed_records;
-use crate::{Snapshots, State, fields};
+use crate::{Snapshots, fields};
 use bytes::Bytes;
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{InodeId, VolumeId};

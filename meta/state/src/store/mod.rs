@@ -5,6 +5,7 @@ pub(crate) mod digest;
 pub(crate) mod edits;
 pub(crate) mod field;
 pub(crate) mod record;
+pub(crate) mod small_table;
 pub(crate) mod subject;
 pub(crate) mod subjects;
 pub(crate) mod summary;

@@ -4,7 +4,7 @@ use super::by_slot::{BySlot, SlotKey};
 use super::summary::Summary;
 use super::tracked::Tracked;
 use crate::data::extent_table::ExtentTable;
-use crate::{ExtentKey, ExtentRecord, LockRecord, LockTable, State, StateRecord, StateTable};
+use crate::{ExtentKey, ExtentRecord, LockRecord, LockTable, SmallTable, State, StateRecord, StateTable};
 use std::borrow::Borrow;
 
 pub(crate) type KeyOf<T> = <<T as Table>::Record as StateRecord>::Key;
@@ -59,6 +59,7 @@ macro_rules! map_table {
     };
 }
 
+map_table!(SmallTable<R>);
 map_table!(StateTable<R>);
 map_table!(Tracked<R>, SlotKey);
 map_table!(BySlot<StateTable<R>>, SlotKey);

@@ -5,8 +5,8 @@ use crate::data::loans::LoanSerial;
 use crate::store::field::keyed_records;
 use crate::volumes::is_root;
 use crate::{
-    EntryKey, EntryRecord, Inode, IntentId, Item, Keyed, Orphan, State, StateTable, TransactionId,
-    Transactions, fields, hierarchy,
+    EntryKey, EntryRecord, Inode, IntentId, Item, Keyed, State, StateTable, TransactionId, Transactions,
+    fields, hierarchy,
 };
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Acl;

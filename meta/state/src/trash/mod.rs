@@ -29,9 +29,8 @@ pub(crate) use removal::RemovedEntry;
 use crate::apply::{ApplyContext, update};
 use crate::store::by_slot::SlotSums;
 use crate::store::subject::subject;
-use crate::store::summary::Summary;
 use crate::store::tree::Tree;
-use crate::{BySlot, Inode, Namespace, State, StateTable};
+use crate::{BySlot, Inode, Namespace, SmallTable, State, StateTable};
 use mooseng_core::history::Retention;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Attr, Op, Outcome, Refusal, Shape, Subject};
@@ -53,7 +52,7 @@ subject! {
             254 => trash_totals: SlotSums<Option<u32>, TrashTotal>,
         }
         tables {
-            early_purge: StateTable<EarlyPurge>,
+            early_purge: SmallTable<EarlyPurge>,
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::apply::ApplyContext;
 use crate::command::Reply;
 use crate::namespace::unlink;
 use crate::store::field::keyed_records;
-use crate::{EntryKey, Orphan, State, Trash, fields};
+use crate::{EntryKey, State, Trash, fields};
 use mooseng_core::id::{InodeId, Slot};
 use mooseng_core::namespace::{Answer, Outcome, Refusal};
 use mooseng_core::plant;

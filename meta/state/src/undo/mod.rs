@@ -34,7 +34,7 @@ pub(crate) use values::SavedValue;
 
 use crate::command::Reply;
 use crate::store::subject::subject;
-use crate::{BySlot, State, StateTable, fields, undo};
+use crate::{BySlot, SmallTable, State, StateTable, fields, undo};
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{InodeId, VolumeId};
 
@@ -56,7 +56,7 @@ subject! {
         }
         tables {
             /// One record, from the first barrier of a snapshot on.
-            group_numbers: StateTable<undo::Numbers>,
+            group_numbers: SmallTable<undo::Numbers>,
         }
     }
 }

@@ -3,7 +3,7 @@
 use crate::store::by_slot::{BySlot, SlotKey, SlotSums, Summand};
 use crate::store::field::keyed_records;
 use crate::store::tree::Tree;
-use crate::{Inode, Keyed, State, Undo, fields};
+use crate::{Inode, Keyed, Undo, fields};
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{InodeId, Slot, VolumeId};
 use std::cmp::{Ordering, Reverse};

@@ -4,7 +4,7 @@ use super::queue::Step;
 use super::records::{Number, SHARED_TABLES, Table};
 use super::space::{ALL_BYTES, Space};
 use super::{View, Volume, is_root, is_unplaced, malformed};
-use crate::{Orphan, data, fields};
+use crate::{data, fields};
 use bytes::Bytes;
 use mooseng_core::class::FileClass;
 use mooseng_core::history::Retention;

@@ -7,7 +7,7 @@ use super::records::{Number, Table};
 use super::trash::Removals;
 use super::{Volume, is_root, is_unplaced, malformed, require};
 use crate::deltas::{Delta, DeltaEdit};
-use crate::{EntryLookup, Inode, Orphan, State, SymlinkTarget, hierarchy};
+use crate::{EntryLookup, Inode, State, SymlinkTarget, hierarchy};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::FileKind;
 use mooseng_core::namespace::rules::links::NameChange;

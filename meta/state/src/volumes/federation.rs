@@ -3,7 +3,7 @@
 use super::records::PART_BYTES;
 use crate::command::Reply;
 use crate::store::field::keyed_records;
-use crate::{Field, Layout, State, StateTable, Volumes, fields};
+use crate::{Field, Layout, SmallTable, Volumes, fields};
 use bytes::Bytes;
 use mooseng_core::id::GroupId;
 use mooseng_core::time::WallTime;
@@ -45,7 +45,7 @@ impl Volumes {
         let mut federation = self.federation().cloned().unwrap_or_default();
         let result = mooseng_meta_regions::federation::apply(&mut federation, time, command);
         if result.is_ok() {
-            self.federation_parts = StateTable::default();
+            self.federation_parts = SmallTable::default();
             let bytes = federation.to_bytes();
             for (number, part) in (0..).zip(bytes.chunks(PART_BYTES)) {
                 self.federation_parts.insert(number, FederationPart(bytes.slice_ref(part)));

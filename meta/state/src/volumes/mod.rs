@@ -63,7 +63,7 @@ pub(crate) use query::query;
 pub(crate) use records::RecordPart;
 
 use crate::store::subject::subject;
-use crate::{BySlot, State, StateTable};
+use crate::{BySlot, SmallTable, State, StateTable};
 use mooseng_core::id::{InodeId, RegionId, VolumeId};
 use mooseng_core::limit;
 use mooseng_core::time::WallTime;
@@ -80,7 +80,7 @@ subject! {
             volume_parts: BySlot<StateTable<RecordPart>> => pub(crate) volume_parts,
         }
         tables {
-            federation_parts: StateTable<FederationPart>,
+            federation_parts: SmallTable<FederationPart>,
         }
         indexes {
             federation: DecodedFederation,

@@ -8,7 +8,7 @@ use super::space::{ALL_BYTES, Space, gaps, joined, span};
 use super::versions::{VersionRecord, bounds, touched};
 use super::{VOLUME_WORK_MAX, View, Volume, malformed};
 use crate::data::slice::REMOTE_DIGEST;
-use crate::{Inode, Live, SliceCounter, State};
+use crate::{Inode, Live, State};
 use mooseng_core::class::{FileClass, SLICE_BYTES_MAX, SliceFormat, StorageClass};
 use mooseng_core::id::{InodeId, SliceId, VolumeId};
 use mooseng_core::namespace::{FileExtent, SliceInfo};
