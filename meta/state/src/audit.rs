@@ -128,6 +128,7 @@ impl Chains {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::State;
     use crate::StateConfig;
     use crate::image::{image, restore};
 

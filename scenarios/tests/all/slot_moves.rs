@@ -77,7 +77,8 @@ impl Cluster {
         });
         attr(self.change(create(parent, &number.to_string())));
         let copy = self.testbed.call(self.leader(1), |handle| async move { handle.copy().await });
-        copy.expect("in time").expect("a state").1.moves.is_frozen(&1.layout, slot)
+        let (_, state) = copy.expect("in time").expect("a state");
+        state.moves.is_frozen(&state.layout, slot)
     }
 
     /// Does group 2 wait for the operator's list of open files? The session itself does not see the reply.

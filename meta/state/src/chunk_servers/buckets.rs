@@ -68,6 +68,7 @@ impl Disks {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::State;
     use crate::StateConfig;
     use crate::command::{ClassCommand, CommandKind, ModeChange};
     use crate::fixtures::apply_next;

@@ -122,6 +122,7 @@ impl Snapshots {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::State;
     use crate::StateConfig;
     use crate::image::{image, restore};
     use crate::snapshots::{ROOT_SNAPSHOTS_MAX, SnapshotCommand};
