@@ -28,6 +28,11 @@ impl MetadataMemory {
         Self { used: self.used.saturating_add(bytes), ..self }.percent() < 70
     }
 
+    /// The bytes until the server is nearly full. `None` without a budget.
+    pub fn bytes_left(self) -> Option<u64> {
+        (self.budget > 0).then(|| (self.budget / 100 * 95).saturating_sub(self.used))
+    }
+
     pub fn percent(self) -> u64 {
         self.used.saturating_mul(100).checked_div(self.budget).unwrap_or(0)
     }

@@ -17,7 +17,7 @@ use mooseng_meta_state::delegations::BatchTerms;
 use mooseng_net::memory::MemoryLevel;
 use std::collections::BTreeSet;
 
-/// The most that all tenures of a group may add to the metadata once memory or disks run short.
+/// The most that all tenures of a group may add to the metadata once disks run short.
 const METADATA_BYTES_MAX: u64 = 64 << 20;
 /// Each of the four lists in the terms has at most one id for this many bytes of a log entry. So the terms fit beside
 /// a batch, which takes up to half of it.
@@ -134,7 +134,11 @@ impl FileStateMachine {
             own.metadata_bytes += budget.metadata_bytes;
             own.inline_bytes += budget.inline_bytes;
         }
-        share(Budget { metadata_bytes: METADATA_BYTES_MAX, inline_bytes }, promised, own)
+        // No level of memory refuses a change that a budget pays for, so the budgets must leave the reserve alone.
+        let servers = self.group.replica().members().iter().map(|(_, member)| member.server);
+        let metadata_bytes =
+            self.known_groups.memory().bytes_left(servers, self.group.now()).min(METADATA_BYTES_MAX);
+        share(Budget { metadata_bytes, inline_bytes }, promised, own)
     }
 
     /// How many servers have a committed log entry.

@@ -135,7 +135,13 @@ impl KnownMemory {
         self.level_after_freeing(0, peers, now)
     }
 
-    /// The same, once each of them has freed `bytes`.
+    /// The bytes until this server or one of these peers is nearly full.
+    pub(crate) fn bytes_left(&self, peers: impl Iterator<Item = ServerId>, now: Instant) -> u64 {
+        let servers = peers.filter_map(|server| self.of_peer(server, now)).chain([self.own]);
+        servers.filter_map(MetadataMemory::bytes_left).min().unwrap_or(u64::MAX)
+    }
+
+    /// [`Self::level_with`], once each of them has freed `bytes`.
     pub fn level_after_freeing(
         &self,
         bytes: u64,
