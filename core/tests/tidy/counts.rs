@@ -27,7 +27,7 @@ pub(crate) fn without_tests(text: &str) -> Vec<&str> {
     lines
 }
 
-fn has_word(line: &str, word: &str) -> bool {
+pub(crate) fn has_word(line: &str, word: &str) -> bool {
     let continues = |rest: &str| rest.starts_with(|next: char| next.is_alphanumeric() || next == '_');
     line.match_indices(word).any(|(at, _)| !continues(&line[at + word.len()..]))
 }

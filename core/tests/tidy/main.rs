@@ -6,6 +6,7 @@ mod documents;
 mod edges;
 mod entropy;
 mod features;
+mod layers;
 mod limits;
 mod records;
 mod source;

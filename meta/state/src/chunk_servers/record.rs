@@ -41,6 +41,7 @@ impl Disks {
     }
 
     pub fn register(&mut self, server: ServerId, record: ChunkServerRecord) {
+        assert_ne!(server, ServerId(0), "0 marks a missing part");
         self.chunk_servers.insert(server, record);
     }
 

@@ -208,7 +208,8 @@ impl Delegations {
     fn add(&mut self, directory: InodeId, session: SessionId) {
         let before = self.records.insert(directory, Delegation { session, ..Delegation::default() });
         assert!(before.is_none(), "{directory:?} was delegated twice");
-        self.delegated_to.insert((session, directory), ());
+        let listed = self.delegated_to.insert((session, directory), ());
+        assert!(listed.is_none(), "{directory:?} is still listed for {session:?}");
         let tenure = self.tenures.change(&session, |tenure| tenure.count += 1);
         assert!(tenure.is_some(), "a delegation belongs to a tenure");
     }

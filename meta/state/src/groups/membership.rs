@@ -46,8 +46,10 @@ impl Owners {
 impl Layout {
     /// Makes this the root group of a cluster that begins anew with this many groups.
     pub(crate) fn become_root_group(&mut self, groups: u16) {
+        let membership = Membership { group: GroupId::ROOT, groups, map_index: 0 };
+        assert!(membership.is_valid(), "{groups} groups");
         self.moved_slots = Default::default();
-        self.membership.insert((), Membership { group: GroupId::ROOT, groups, map_index: 0 });
+        self.membership.insert((), membership);
         self.rebuild_owners();
     }
 

@@ -212,7 +212,8 @@ impl Snapshots {
 
     pub(crate) fn remove(&mut self, number: SnapshotNumber) {
         let Some(SnapshotRecord { request, .. }) = self.records.remove(&number) else { return };
-        self.snapshots_by_root.remove(&(request.root, Reverse(number)));
+        let indexed = self.snapshots_by_root.remove(&(request.root, Reverse(number)));
+        assert!(indexed.is_some(), "snapshot {number:?} is not listed under its root");
         self.snapshots_by_name.remove(&(request.root, request.name));
     }
 

@@ -92,6 +92,7 @@ impl Undo {
     }
 
     fn add_saved_range(&mut self, key: UndoKey, range: Range<u64>) {
+        assert!(range.start <= range.end, "{range:?} is reversed");
         let start = self.saved_ranges.remove(&(key, range.start)).map_or(range.start, |before| before.start);
         let after = self.saved_range_after(key, range.end).filter(|after| after.start == range.end);
         self.saved_ranges.insert((key, after.map_or(range.end, |after| after.end)), SavedRange { start });
