@@ -36,6 +36,7 @@ pub mod schedule;
 pub mod setting;
 pub mod share;
 pub mod slot_table;
+pub mod sync;
 pub mod telemetry;
 pub mod time;
 pub mod visits;

@@ -18,8 +18,9 @@ use futures::future::join_all;
 use gate::RestartGate;
 use mooseng_core::env::{Address, Env};
 use mooseng_core::level::{Level, LevelRange};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Max disks of one chunk server.
@@ -83,7 +84,7 @@ struct RestartState {
 
 impl Restart {
     fn lock(&self) -> MutexGuard<'_, RestartState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut RestartGate) -> T) -> T {

@@ -13,13 +13,14 @@ use mooseng_core::env::{Authority, Clock, Disk, Job, JobOutput, Machine, Net, as
 use mooseng_core::event::Event;
 use mooseng_core::identity::records::Records;
 use mooseng_core::random;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::{Instant, WallTime};
 use null_disk::NullDisk;
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::Future;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 #[derive(Clone)]
@@ -49,7 +50,7 @@ struct Wake {
 
 impl ArcWake for Wake {
     fn wake_by_ref(wake: &Arc<Self>) {
-        let mut ready = wake.ready.lock().unwrap();
+        let mut ready = wake.ready.lock();
         if !ready.contains(&wake.task) {
             ready.push_back(wake.task);
         }
@@ -71,8 +72,8 @@ impl TestEnv {
             // Newly spawned tasks are ready.
             let spawned: Vec<u64> =
                 self.scheduler().tasks.keys().filter(|task| known.insert(**task)).copied().collect();
-            ready.lock().unwrap().extend(spawned);
-            let next = ready.lock().unwrap().pop_front();
+            ready.lock().extend(spawned);
+            let next = ready.lock().pop_front();
             let Some(task) = next else {
                 self.jump();
                 continue;
@@ -123,7 +124,7 @@ impl TestEnv {
     }
 
     fn scheduler(&self) -> MutexGuard<'_, Scheduler> {
-        self.scheduler.lock().unwrap()
+        self.scheduler.lock()
     }
 }
 
@@ -201,7 +202,7 @@ impl Future for TestSleep {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let shared = self.scheduler.clone();
-        let mut scheduler = shared.lock().unwrap();
+        let mut scheduler = shared.lock();
         if scheduler.now >= self.deadline {
             return Poll::Ready(());
         }
@@ -217,7 +218,7 @@ impl Future for TestSleep {
 impl Drop for TestSleep {
     fn drop(&mut self) {
         if let Some(timer) = self.timer {
-            self.scheduler.lock().unwrap().timers.remove(&(self.deadline, timer));
+            self.scheduler.lock().timers.remove(&(self.deadline, timer));
         }
     }
 }

@@ -14,12 +14,12 @@ pub use table::{BUGS, Bug, Check};
 use crate::sweep::{run_caught, shrink_counting};
 use crate::{corpus, draw};
 use mooseng_core::plant;
+use mooseng_core::sync::Mutex;
 use mooseng_sim_cluster::run::RunOptions;
 use mooseng_sim_oracle::Violation;
 use mooseng_sim_plan::Plan;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The planted bugs whose places a run without a bug reaches, by scenario and seed.
@@ -66,7 +66,7 @@ pub fn scoreboard(bugs: &[&Bug], config: &SearchConfig, hints: Hints, progress: 
     let scores = Mutex::new(BTreeMap::new());
     let places = Places::default();
     let hints = Mutex::new(hints);
-    let hints = || hints.lock().expect("the lock is not poisoned");
+    let hints = || hints.lock();
     std::thread::scope(|scope| {
         for _ in 0..config.threads.max(1) {
             scope.spawn(|| {
@@ -81,7 +81,7 @@ pub fn scoreboard(bugs: &[&Bug], config: &SearchConfig, hints: Hints, progress: 
                         hints().set(bug, seed);
                     }
                     progress(&score);
-                    scores.lock().expect("the lock is not poisoned").insert(index, score);
+                    scores.lock().insert(index, score);
                 }
             });
         }
@@ -94,7 +94,7 @@ pub fn score(bug: &Bug, hint: Option<u64>, config: &SearchConfig, places: &Place
     assert_ne!(bug.check, Check::Test, "{} has no scenario", bug.name);
     let control = bug.check == Check::Control;
     let scenario = bug.scenario;
-    let places = || places.lock().expect("the lock is not poisoned");
+    let places = || places.lock();
     let seeds = if control { config.control_seeds } else { config.seeds };
     let mut score =
         Score { bug: bug.name.to_owned(), scenario, control, passed: control, ..Score::default() };

@@ -2,9 +2,9 @@
 #![allow(clippy::disallowed_methods, reason = "the runner shows how long it takes")]
 
 use crate::errln;
+use mooseng_core::sync::Mutex;
 use mooseng_sim_components::exhaustive::{Groups, workloads};
 use std::fmt;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -37,7 +37,7 @@ pub fn shard(groups: Groups, longest: usize, stride: u64, threads: usize) -> Res
                     let number = next.fetch_add(1, Ordering::Relaxed);
                     let Some(workload) = all.get(number) else { return };
                     let checked = workload.check(number as u64, stride);
-                    let mut totals = totals.lock().expect("the lock is not poisoned");
+                    let mut totals = totals.lock();
                     match checked {
                         Ok(Some(crashes)) => {
                             totals.workloads += 1;
@@ -46,10 +46,10 @@ pub fn shard(groups: Groups, longest: usize, stride: u64, threads: usize) -> Res
                         Ok(None) => totals.skipped += 1,
                         Err(plan) => {
                             next.store(all.len(), Ordering::Relaxed);
-                            failure.lock().expect("the lock is not poisoned").get_or_insert(plan);
+                            failure.lock().get_or_insert(plan);
                         }
                     }
-                    let mut last_report = last_report.lock().expect("the lock is not poisoned");
+                    let mut last_report = last_report.lock();
                     if last_report.elapsed() >= PROGRESS_INTERVAL {
                         *last_report = Instant::now();
                         errln!("shard: {} of {}: {totals}", number + 1, all.len());

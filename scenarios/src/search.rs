@@ -8,13 +8,13 @@ use crate::errln;
 use crate::sweep::{run_caught, thread_time};
 use crate::variation::Variation;
 use mooseng_core::plant;
+use mooseng_core::sync::Mutex;
 use mooseng_sim_cluster::run::RunOptions;
 use mooseng_sim_oracle::Violation;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
-use std::sync::Mutex;
 use std::time::Duration;
 
 pub struct Search {
@@ -65,7 +65,7 @@ impl Search {
             missed: self.bugs.iter().map(|bug| (bug.clone(), 0)).collect(),
             scenarios: self.scenarios.iter().map(|scenario| (scenario.clone(), Effort::default())).collect(),
         });
-        let lock = || catches.lock().expect("the lock is not poisoned");
+        let lock = || catches.lock();
         let next = || self.next(&mut lock());
         std::thread::scope(|scope| {
             for _ in 0..self.threads.max(1) {

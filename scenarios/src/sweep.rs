@@ -6,12 +6,12 @@
 
 use crate::tally::{Finding, Tally};
 use crate::{errln, output};
+use mooseng_core::sync::Mutex;
 use mooseng_sim_cluster::run::{Report, RunOptions, run};
 use mooseng_sim_cluster::shrink::shrink;
 use mooseng_sim_oracle::Violation;
 use mooseng_sim_plan::Plan;
 use std::io::IsTerminal;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ impl Sweep<'_> {
                         if finding.is_some() && self.until_found {
                             stop.store(true, Ordering::Relaxed);
                         }
-                        let mut tally = tally.lock().expect("the lock is not poisoned");
+                        let mut tally = tally.lock();
                         tally.add(&report, took);
                         tally.findings.extend(finding);
                     }
@@ -90,7 +90,7 @@ impl Sweep<'_> {
         loop {
             std::thread::sleep(pause);
             let (seeds, findings, speed) = {
-                let tally = tally.lock().expect("the lock is not poisoned");
+                let tally = tally.lock();
                 (tally.seeds, tally.findings.len(), tally.seeds_per_core_hour())
             };
             let done = seeds >= self.count || stop.load(Ordering::Relaxed);

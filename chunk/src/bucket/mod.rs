@@ -14,6 +14,7 @@ use crate::server::{ChunkServerConfig, lock};
 use mooseng_core::env::{Bucket, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::ServerId;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_net::buckets::BUCKETS_MAX;
 use mooseng_net::proto::buckets::{BucketReport, BucketState};
@@ -22,7 +23,7 @@ use mooseng_net::proto::exports::ServerKeys;
 use mooseng_net::rpc::{Code, Status};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 const WATCH_PAUSE: Duration = Duration::from_secs(1);

@@ -18,14 +18,15 @@ use mooseng_core::env::{Body, BucketError, Env, FRAME_BODY_BYTES_MAX, Progress};
 use mooseng_core::id::{PartId, SliceId};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::random::mix;
+use mooseng_core::sync::Mutex;
 use mooseng_core::telemetry::{Stage, Trace};
 use mooseng_core::time::Instant;
 use mooseng_core::{limit, probe};
 use mooseng_net::convert::{self, PARTS_MAX};
 use mooseng_net::proto::chunk::*;
 use mooseng_net::rpc::{Call, Code, Status};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 /// Max whole objects that are being stored or verified. Each is in memory.
 const WHOLE_OBJECTS_MAX: usize = 8;

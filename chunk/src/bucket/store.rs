@@ -12,7 +12,7 @@ use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::env::{BucketError, Env, Progress, timeout_if_idle};
 use mooseng_core::id::{PartId, SliceId, Slot};
 use mooseng_core::plant;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,7 +35,7 @@ impl BucketStore {
     }
 
     pub(super) fn condition(&self) -> MutexGuard<'_, Condition> {
-        self.condition.lock().unwrap_or_else(PoisonError::into_inner)
+        self.condition.lock()
     }
 
     async fn send<T>(

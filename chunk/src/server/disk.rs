@@ -13,12 +13,13 @@ use crate::rebuilt::RecentRebuilds;
 use mooseng_core::env::{Env, Progress};
 use mooseng_core::event::Event;
 use mooseng_core::random::Rng;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_net::proto::exports::ServerKeys;
 use mooseng_net::rpc;
 use mooseng_storage::{Identity, Store};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard};
 
 /// State shared by the tasks and calls of one disk.
 pub(super) struct ChunkShared {

@@ -9,8 +9,9 @@ use mooseng_core::event::Event;
 use mooseng_core::id::ServerId;
 use mooseng_core::plant;
 use mooseng_core::random::mix;
+use mooseng_core::sync::Mutex;
 use rand_chacha::ChaCha8Rng;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// Resolves with the reason when a disk is halted.
 pub(super) type Halted = Shared<oneshot::Receiver<String>>;

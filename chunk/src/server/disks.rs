@@ -6,13 +6,14 @@ use crate::shares::CallShares;
 use mooseng_core::env::Env;
 use mooseng_core::id::ServerId;
 use mooseng_core::random::Rng;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_net::process::FAULT_BYTES_MAX;
 use mooseng_net::proto::cluster::{DiskCondition, DiskState};
 use mooseng_net::rpc::{self, Code, Status};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Max stores that scan their unfinished segments at once. Each holds a whole segment in memory.

@@ -33,12 +33,13 @@ use disks::{DiskPhase, Disks};
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, join};
 use mooseng_core::env::Env;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_net::proto::chunk::ChunkHandler;
 use mooseng_net::proto::support::SupportHandler;
 use mooseng_net::proto::upgrade::ProcessHandler;
 use mooseng_net::rpc;
 use mooseng_storage::{StorageError, StoreError};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The store's directory, inside the data directory.
 const STORE: &str = "store";
@@ -93,7 +94,7 @@ async fn start_and_serve(env: Env, mut config: ChunkServerConfig) -> Result<(), 
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 /// Whether the store has stopped permanently, which also halts its disk. Failing to open a file is not

@@ -11,7 +11,6 @@ use mooseng_core::random::mix;
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
-use std::sync::PoisonError;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -24,9 +23,9 @@ const BURST: Duration = Duration::from_millis(20);
 
 pub(super) struct RepairGate {
     pub(super) rate: Rate,
-    queue: std::sync::Mutex<Queue>,
+    queue: mooseng_core::sync::Mutex<Queue>,
     /// Locked after `queue`, if both are needed.
-    share: std::sync::Mutex<RepairShare>,
+    share: mooseng_core::sync::Mutex<RepairShare>,
     /// Each serializes the rebuilds, verifications and deletions of strays of some slices.
     locks: [Mutex<()>; LOCKS],
     verifying: Mutex<()>,
@@ -36,8 +35,8 @@ impl RepairGate {
     pub(super) fn new(bytes_per_second: u64, share_percent: u32) -> Self {
         Self {
             rate: Rate::new("repair.rate", bytes_per_second),
-            queue: std::sync::Mutex::default(),
-            share: std::sync::Mutex::new(RepairShare::new(share_percent)),
+            queue: mooseng_core::sync::Mutex::default(),
+            share: mooseng_core::sync::Mutex::new(RepairShare::new(share_percent)),
             locks: std::array::from_fn(|_| Mutex::new(())),
             verifying: Mutex::new(()),
         }
@@ -63,12 +62,12 @@ impl RepairGate {
         }
     }
 
-    pub(super) fn share(&self) -> std::sync::MutexGuard<'_, RepairShare> {
-        self.share.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn share(&self) -> mooseng_core::sync::MutexGuard<'_, RepairShare> {
+        self.share.lock()
     }
 
-    fn queue(&self) -> std::sync::MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    fn queue(&self) -> mooseng_core::sync::MutexGuard<'_, Queue> {
+        self.queue.lock()
     }
 
     pub(super) async fn lock(&self, part: PartId) -> MutexGuard<'_, ()> {

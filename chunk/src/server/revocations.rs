@@ -4,12 +4,12 @@
 use super::lock;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
+use mooseng_core::sync::Mutex;
 use mooseng_net::proto::cluster::{ChunkHeartbeatReply, ChunkHeartbeatRequest, Revocations};
 use mooseng_net::rpc::REVOKED_EXPORTS_MAX;
 use mooseng_storage::SmallFile;
 use prost::Message;
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 
 pub(super) struct StoredRevocations {
     list: Option<Revocations>,

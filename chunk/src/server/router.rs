@@ -13,10 +13,11 @@ use mooseng_core::env::{Body, Elapsed, Env, Progress, timeout_if_idle};
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::Roles;
 use mooseng_core::plant;
+use mooseng_core::sync::Mutex;
 use mooseng_net::proto::chunk::*;
 use mooseng_net::rpc::{Call, Code, Extension, Status};
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A call is refused up to this long before its deadline. A caller that gets no replies opens its circuit breaker,

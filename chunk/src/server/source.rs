@@ -4,10 +4,11 @@ use super::lock;
 use futures::future::BoxFuture;
 use mooseng_core::env::{Disk, async_trait};
 use mooseng_core::id::ServerId;
+use mooseng_core::sync::Mutex;
 use mooseng_storage::StoreConfig;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// A place where a disk is expected.
 #[async_trait]

@@ -10,13 +10,14 @@ use futures::lock::Mutex as AsyncMutex;
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::env::Env;
 use mooseng_core::id::PartId;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, share};
 use mooseng_storage::store::{PartUpload, Sealed};
 use mooseng_storage::{Store, StoreError};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering, fence};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// A run of bytes and its checksums. [`Uploads`] expects that they are verified.
 pub(super) struct UploadPiece {
@@ -83,7 +84,7 @@ impl Uploads {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<PartId, UploadSlot>> {
-        self.parts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.parts.lock()
     }
 
     pub(super) fn len(&self) -> usize {

@@ -41,6 +41,7 @@ use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::namespace::{Caller, Op, Outcome};
 use mooseng_core::random::Rng;
 use mooseng_core::slot_table::Ownership;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_net::convert::FailureDomain;
 use mooseng_net::disks::DiskLists;
@@ -55,7 +56,7 @@ use retry::RetryState;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// A timeout that never expires.
@@ -405,11 +406,11 @@ fn malformed(why: impl std::fmt::Display) -> ClientError {
 impl SessionShared {
     fn lock(&self) -> MutexGuard<'_, SessionInner> {
         // No code panics under this lock, and the maps would remain consistent if it did.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     fn holds(&self) -> MutexGuard<'_, Holds> {
-        self.holds.lock().unwrap_or_else(PoisonError::into_inner)
+        self.holds.lock()
     }
 
     /// The deadline of an operation that starts now.

@@ -2,38 +2,35 @@
 
 use mooseng_core::id::{GroupId, InodeId, Slot};
 use mooseng_core::slot_table::Ownership;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_net::convert::Malformed;
 use mooseng_net::slot_map::SlotMap;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// A handle; clones share the map. No other lock is taken under its lock.
 #[derive(Clone, Default)]
 pub(crate) struct KnownSlots(Arc<Mutex<Arc<SlotMap>>>);
 
 impl KnownSlots {
-    fn lock(&self) -> MutexGuard<'_, Arc<SlotMap>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn map(&self) -> Arc<SlotMap> {
-        self.lock().clone()
+        self.0.lock().clone()
     }
 
     pub(crate) fn owner(&self, slot: Slot) -> GroupId {
-        self.lock().slots.owner(slot)
+        self.0.lock().slots.owner(slot)
     }
 
     pub(crate) fn owner_of(&self, inode: InodeId) -> GroupId {
-        self.lock().slots.owner_of(inode)
+        self.0.lock().slots.owner_of(inode)
     }
 
     pub(crate) fn is_closed(&self, group: GroupId) -> bool {
-        self.lock().closed.contains(&group)
+        self.0.lock().closed.contains(&group)
     }
 
     pub(crate) fn line_of(&self, inode: InodeId) -> Ownership {
-        self.lock().slots.line_of(inode)
+        self.0.lock().slots.line_of(inode)
     }
 
     /// A test for the inodes that `group` owns now.
@@ -47,7 +44,7 @@ impl KnownSlots {
         &self,
         change: impl FnOnce(&mut SlotMap) -> Result<(), Malformed>,
     ) -> Result<BTreeSet<GroupId>, Malformed> {
-        let mut map = self.lock();
+        let mut map = self.0.lock();
         let before = map.clone();
         change(Arc::make_mut(&mut map))?;
         Ok(map.new_owners(&before).collect())

@@ -14,6 +14,7 @@ use mooseng_core::event::Event;
 use mooseng_core::id::{RegionId, VolumeId};
 use mooseng_core::plant;
 use mooseng_core::random::Rng;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_volume::{
     FederationCommand, FederationRequest, FederationTable, PeerReply, PeerRequest, TableEdit, VolumeError,
@@ -22,7 +23,7 @@ use mooseng_volume::{
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);

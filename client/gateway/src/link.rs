@@ -11,13 +11,14 @@ use mooseng_core::codec::Field;
 use mooseng_core::env::{Address, Body, Env};
 use mooseng_core::id::{RegionId, VolumeId};
 use mooseng_core::identity::Principal;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_net::proto::regions::RegionClient;
 use mooseng_net::rpc::liveness::LivenessConfig;
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_volume::{LinkReport, PeerCall, PeerReply, PeerRequest, Position, VolumeReply};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A gateway that has not replied for this long is unreachable.

@@ -13,6 +13,7 @@ use mooseng_client::Session;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::VolumeId;
 use mooseng_core::identity::{Principal, Role};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::{Instant, WallTime};
 use mooseng_net::hosts::random_bytes;
 use mooseng_net::proto::regions::{BodyOnly, GatewayClient};
@@ -21,7 +22,7 @@ use mooseng_volume::{
     Federation, FederationCommand, FederationRequest, FederationTable, Order, OrderReply, TableEdit,
 };
 use rand_chacha::ChaCha8Rng;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use token::Token;
 

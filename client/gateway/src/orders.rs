@@ -14,10 +14,11 @@ use bytes::Bytes;
 use mooseng_core::codec::Field;
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::id::VolumeId;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_volume::{Order, OrderReply, Position, VolumeError};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 const REPLY_WITHIN: Duration = Duration::from_secs(1);

@@ -3,7 +3,7 @@
 use futures::channel::oneshot;
 use futures::future::select;
 use mooseng_core::env::Env;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use mooseng_core::sync::{Mutex, MutexGuard};
 
 /// Dropping it ends the task.
 pub(crate) struct Task(oneshot::Sender<()>);
@@ -65,5 +65,5 @@ pub(crate) async fn race<T>(first: impl Future<Output = T>, second: impl Future<
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

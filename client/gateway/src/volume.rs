@@ -31,13 +31,14 @@ use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::event::Event;
 use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::id::RegionId;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_volume::{
     MemberCommand, MemberStatus, Mode, PeerCall, PeerReply, PeerRequest, Phase, Progress, Vector,
     VolumeCommand, VolumeError, VolumeKey, VolumeQuery, VolumeReply, VolumeRequest, Work,
 };
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A gateway vouches for a group without a leader for this long, so a local election moves no home.

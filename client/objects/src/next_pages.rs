@@ -11,8 +11,8 @@ use futures::channel::oneshot;
 use futures::future::{self, join_all};
 use mooseng_core::env::timeout;
 use mooseng_core::probe;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Max pages that are being read ahead, and the time for each.
@@ -30,7 +30,7 @@ pub(crate) struct NextPages(Mutex<BTreeMap<Position, Ended>>);
 
 impl NextPages {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Position, Ended>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) async fn wait_for_all(&self) {

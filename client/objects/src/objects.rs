@@ -17,9 +17,10 @@ use mooseng_core::age::{ClockHistory, OwnClock};
 use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
 use mooseng_core::random::Rng;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 const CLEANUPS_MAX: usize = 256;
@@ -79,17 +80,17 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn names(&self) -> MutexGuard<'_, NameCache> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+        self.names.lock()
     }
 
     pub(crate) fn clock(&self) -> ClockHistory {
-        let mut clock = self.config.clock.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clock = self.config.clock.lock();
         clock.read(&self.env);
         clock.history.clone()
     }
 
     pub(crate) fn new_id(&self) -> UniqueId {
-        let random = self.rng.lock().unwrap_or_else(PoisonError::into_inner).word();
+        let random = self.rng.lock().word();
         UniqueId { time: self.clock().time(), random }
     }
 

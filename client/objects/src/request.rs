@@ -17,7 +17,8 @@ use mooseng_core::namespace::{
     Answer, Attr, Caller, DirEntry, FileKind, Name, Op, Query, Refusal, XattrMode, XattrName,
 };
 use mooseng_core::plant;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use mooseng_core::sync::{Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) static CALLER: Caller = Caller::ROOT;
@@ -104,7 +105,7 @@ impl Request {
 
     fn commit(&self) -> Reply<'_, ()> {
         Box::pin(async move {
-            let noted = std::mem::take(&mut *self.noted());
+            let noted = std::mem::take(&mut *self.noted.lock());
             self.mount().commit_answers(&noted).await?;
             if self.mount().write_behind_stats().late_changes != self.late_changes {
                 return Err(Error::Internal("the server was cut off from the cluster; try again".to_owned()));
@@ -115,20 +116,16 @@ impl Request {
 
     /// Bounds the memory of a request that visits many files. None of its other calls may be in progress.
     pub(crate) async fn commit_if_long(&self) -> Result<(), Error> {
-        let count = self.noted().len();
+        let count = self.noted.lock().len();
         if count > NOTED_MAX { self.commit().await } else { Ok(()) }
     }
 
-    fn noted(&self) -> MutexGuard<'_, Vec<Query>> {
-        self.noted.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn note_inode(&self, inode: InodeId) {
-        self.noted().push(Query::GetAttr { inode });
+        self.noted.lock().push(Query::GetAttr { inode });
     }
 
     fn note_name(&self, parent: InodeId, name: &Name) {
-        self.noted().push(Query::Lookup { parent, name: name.clone() });
+        self.noted.lock().push(Query::Lookup { parent, name: name.clone() });
     }
 
     /// `None` if the name or its directory does not exist. It follows no symbolic link.

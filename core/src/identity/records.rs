@@ -9,11 +9,12 @@ use crate::env::Authority;
 use crate::id::ClusterId;
 use crate::key::{ClassKey, KEY_BYTES, SliceCipher, SliceKey, TAG_BYTES, WRAPPED_KEY_BYTES, WrappedKey};
 use crate::random::mix;
+use crate::sync::Mutex;
 use crate::time::WallTime;
 use bytes::Bytes;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 /// Ends each class key and slice key, so that an oracle can search the disks for them.
 pub const CLEAR_KEY_END: &[u8] = b"CLEARKEY";
@@ -267,11 +268,11 @@ impl Keyring {
     }
 
     fn current(&self) -> Option<Arc<Adopted>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     pub fn adopt(&self, credential: &Credential) -> Result<(), IdentityError> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Adopted::new(credential)?);
+        *self.0.lock() = Some(Adopted::new(credential)?);
         self.1.replace(&credential.authorities);
         Ok(())
     }

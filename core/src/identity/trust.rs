@@ -2,9 +2,10 @@
 
 use super::{Certificate, Claims, ForeignRegion, Role};
 use crate::plant;
+use crate::sync::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 /// Stands for the CAs that a process trusted when a handshake began.
 #[derive(Clone, Debug, Default)]
@@ -50,15 +51,15 @@ struct Trusted {
 
 impl TrustedAuthorities {
     pub fn trust(&self) -> Trust {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).trust.clone()
+        self.0.lock().trust.clone()
     }
 
     pub fn regions(&self) -> Arc<Vec<ForeignRegion>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).regions.clone()
+        self.0.lock().regions.clone()
     }
 
     pub fn replace_regions(&self, new: Vec<ForeignRegion>) {
-        let Trusted { regions, trust, .. } = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Trusted { regions, trust, .. } = &mut *self.0.lock();
         let withdrawals = Arc::make_mut(&mut trust.regions);
         for old in regions.iter().filter(|old| !new.iter().any(|region| region.includes(old))) {
             withdrawals.remove(&old.name).unwrap_or_default().store(true, Ordering::Release);
@@ -71,7 +72,7 @@ impl TrustedAuthorities {
 
     /// Call this once new handshakes use `authorities`.
     pub fn replace(&self, authorities: &[Certificate]) {
-        let Trusted { own: trusted, trust, .. } = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Trusted { own: trusted, trust, .. } = &mut *self.0.lock();
         if trusted.iter().any(|old| !authorities.contains(old)) {
             let is_withdrawn = std::mem::take(&mut trust.own);
             is_withdrawn.store(plant!("connection-outlives-its-root", true, false), Ordering::Release);

@@ -16,7 +16,7 @@ pub use recorder::{Activity, Counter, Family, Recorder, SlotUse};
 pub use span::{CallHandle, CallSpan, Entered, Span};
 pub use trace::{Callee, Peer, ServerTimes, Stage, Trace, TraceId};
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use crate::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 /// Saturates after 584 years.
@@ -25,5 +25,5 @@ pub fn nanos(duration: Duration) -> u64 {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

@@ -4,11 +4,12 @@ use super::trace::TraceRecord;
 use super::{Histogram, SlowOperation, TraceId, lock, nanos};
 use crate::id::{SLOTS, Slot};
 use crate::identity::Principal;
+use crate::sync::Mutex;
 use crate::time::Instant;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Far more than the operations and methods that exist.

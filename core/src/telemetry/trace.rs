@@ -4,9 +4,10 @@ use super::{Family, lock};
 use crate::env::Address;
 use crate::id::InodeId;
 use crate::identity::Principal;
+use crate::sync::Mutex;
 use crate::time::Instant;
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A trace with more calls forgets the shortest ones.

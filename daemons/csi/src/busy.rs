@@ -1,8 +1,9 @@
 //! Admits one call at a time for each claim or path, as CSI asks.
 
+use mooseng_core::sync::Mutex;
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tonic::Status;
 
 const CALLS_MAX: usize = 256;
@@ -19,7 +20,7 @@ pub(crate) struct Turn {
 impl Busy {
     /// A key also excludes those above and below it: `a` excludes `a/b`, but `a/b` and `a/c` run together.
     pub(crate) fn begin(&self, key: &str) -> Result<Turn, Status> {
-        let mut keys = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = self.0.lock();
         if keys.len() >= CALLS_MAX {
             return Err(Status::unavailable("too many calls are waiting for the cluster; try again"));
         }
@@ -33,6 +34,6 @@ impl Busy {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        self.busy.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.key);
+        self.busy.0.lock().remove(&self.key);
     }
 }

@@ -3,9 +3,10 @@
 use crate::server::Part;
 use futures::future::BoxFuture;
 use mooseng_api::http::{Metrics, Monitored};
+use mooseng_core::sync::Mutex;
 use mooseng_net::proto::telemetry::ProcessRole;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 use tonic::Code;
 
@@ -25,7 +26,7 @@ impl Monitor {
     }
 
     pub(crate) fn record(&self, operation: &str, code: Code) {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         *counts.entry((operation.to_owned(), format!("{code:?}"))).or_default() += 1;
     }
 }
@@ -50,7 +51,7 @@ impl Monitored for Monitor {
 
     fn metrics(&self) -> BoxFuture<'_, Metrics> {
         let mut metrics = Metrics::default();
-        for ((operation, code), count) in &*self.counts.lock().unwrap_or_else(PoisonError::into_inner) {
+        for ((operation, code), count) in &*self.counts.lock() {
             let labels = vec![("operation", operation.clone()), ("code", code.clone())];
             metrics.add("mooseng_csi_operations_total", "counter", [(labels, *count)]);
         }

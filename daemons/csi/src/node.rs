@@ -15,6 +15,7 @@ use crate::controller::signed;
 use crate::proto::node_get_volume_stats_response::{Usage, usage::Unit};
 use crate::proto::{Empty, NodeGetVolumeStatsResponse, NodePublishVolumeRequest, PublishedVolume};
 use crate::rules::{claim_path, mount_flags};
+use mooseng_core::sync::Mutex;
 use mooseng_fs::credentials::write_secret;
 use mooseng_machine::stderr;
 use mount_table::MountTable;
@@ -28,7 +29,6 @@ use rustix::mount::{
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use tonic::Status;
 
 /// Each restart of the mount leaves a dead layer on each target, until its pod ends.
@@ -175,7 +175,7 @@ impl Node {
             let why = "has seen too many restarts of the mount; delete its pod";
             return Err(Status::resource_exhausted(format!("{path}: {why}")));
         }
-        let stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
+        let stage = self.stage.lock();
         let bind = || -> io::Result<()> {
             unmount_all(&stage)?;
             mount_bind(format!("/proc/self/fd/{}", source.as_raw_fd()), &*stage)?;

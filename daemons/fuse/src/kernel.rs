@@ -27,8 +27,9 @@ use mooseng_client::cache::{CacheListener, INVALIDATE_TIMEOUT, Invalidation, RET
 use mooseng_client::mount::{AccessMode, HandleId, Mount};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{AclKind, Attr, Name};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::runtime;
 use tokio::sync::{Notify, oneshot};
@@ -89,7 +90,7 @@ impl Kernel {
 
     /// Begins a cacheable reply. Send the reply before dropping the guard.
     pub(super) fn begin_reply(&self) -> ReplyGuard<'_> {
-        let (mut cache, now) = (self.lock(), Instant::now());
+        let (mut cache, now) = (self.cache.lock(), Instant::now());
         let cacheable = self.notifier.get().is_some() && cache.has_capacity(now);
         ReplyGuard { cache, now, cacheable }
     }
@@ -99,7 +100,7 @@ impl Kernel {
         let now = Instant::now();
         let [from, to] = [from, to].map(|(parent, name)| (*parent, Bytes::copy_from_slice(name.as_bytes())));
         let [from, to] = [(from.0, &from.1), (to.0, &to.1)];
-        let mut cache = self.lock();
+        let mut cache = self.cache.lock();
         cache.rename([from, to], now);
         if exchanges {
             cache.rename([to, from], now);
@@ -109,12 +110,12 @@ impl Kernel {
     /// The kernel locks a directory that it removes. Another group recalls it meanwhile, and each of its names would
     /// block that for [`INVALIDATE_TIMEOUT`].
     pub(super) fn before_removal(&self, inode: InodeId) {
-        self.lock().forget_removed(inode);
+        self.cache.lock().forget_removed(inode);
     }
 
     /// Call this before the reply to the change that has removed a name.
     pub(super) fn after_removal(&self, parent: InodeId, name: &Name) {
-        self.lock().mark_removed(parent, name.as_bytes());
+        self.cache.lock().mark_removed(parent, name.as_bytes());
     }
 
     /// Records a new handle before its reply. Returns whether the kernel may keep the file's pages, given that they
@@ -130,7 +131,7 @@ impl Kernel {
         let inode = self.numbers.inode(file).ok()?;
         let size = mount.known_size(handle).unwrap_or_default().bytes;
         {
-            let cache = self.lock();
+            let cache = self.cache.lock();
             if !self.separate_stale(mount, inode, handle) || self.numbers.number(inode) != file {
                 return None;
             }
@@ -174,7 +175,7 @@ impl Kernel {
     /// a lease, or while the pages of an earlier one are being dropped.
     pub(super) fn admit_pages(&self, mount: &Mount, file: INodeNo, handle: HandleId) -> bool {
         let Ok(inode) = self.numbers.inode(file) else { return false };
-        let mut cache = self.lock();
+        let mut cache = self.cache.lock();
         let is_admitted = self.drops.since(file).is_none() && mount.cache_pages(handle);
         if is_admitted {
             cache.contents(inode);
@@ -227,12 +228,12 @@ impl Kernel {
     }
 
     pub(super) fn may_have_pages(&self, number: INodeNo) -> bool {
-        self.numbers.inode(number).is_ok_and(|inode| self.lock().has_contents(inode))
+        self.numbers.inode(number).is_ok_and(|inode| self.cache.lock().has_contents(inode))
     }
 
     /// Were the inode's last attributes sent without a lease, and did they show no access ACL?
     pub(super) fn was_sent_without_acl(&self, number: INodeNo) -> bool {
-        self.numbers.inode(number).is_ok_and(|inode| self.lock().was_sent_without_acl(inode))
+        self.numbers.inode(number).is_ok_and(|inode| self.cache.lock().was_sent_without_acl(inode))
     }
 
     /// Drops an inode's cached attributes and ACLs. Never blocks.
@@ -263,10 +264,6 @@ impl Kernel {
             }
             after();
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, KernelCache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -320,7 +317,7 @@ impl Kernel {
     fn take_recalled(&self, invalidation: &Invalidation) -> Recalled {
         let now = Instant::now();
         let number = |inode: &InodeId| self.numbers.number(*inode);
-        let mut cache = self.lock();
+        let mut cache = self.cache.lock();
         let mut stale = match invalidation {
             Invalidation::Inodes(inodes) => {
                 inodes.iter().for_each(|inode| self.sizes.recall(number(inode).0));
@@ -385,11 +382,11 @@ impl Kernel {
 
 impl CacheListener for Kernel {
     fn entries(&self) -> usize {
-        self.views.entries() + self.lock().entries()
+        self.views.entries() + self.cache.lock().entries()
     }
 
     fn before_change(&self, inodes: &[InodeId]) {
-        let stale = self.lock().take_attributes(inodes, Instant::now());
+        let stale = self.cache.lock().take_attributes(inodes, Instant::now());
         if let Some(notifier) = self.notifier.get() {
             stale.into_iter().for_each(|inode| notifier.attributes(self.numbers.number(inode)));
         }

@@ -3,9 +3,10 @@
 //! An invalidation blocks at such a page, and its request may wait for the recall, or hang. But the page has no valid
 //! data yet. So the recall can drop only the others, if a read that it has overtaken starts again.
 
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
 /// The block size of /proc is that of a page.
@@ -103,7 +104,7 @@ impl LockedPages {
     }
 
     fn lock(&self) -> MutexGuard<'_, Requests> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -7,8 +7,9 @@ use super::adapter::{Adapter, MountRef};
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyLock, Request, RequestId};
 use mooseng_client::mount::{FsError, HandleId};
 use mooseng_core::namespace::{FileLock, HeldRange, LockOwner, LockRange, Refusal};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -68,7 +69,7 @@ pub(super) struct LockCalls {
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 impl LockCalls {

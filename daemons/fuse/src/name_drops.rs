@@ -9,8 +9,9 @@ use super::page_drops::PendingDrop;
 use super::process::Process;
 use bytes::Bytes;
 use mooseng_client::cache::INVALIDATE_TIMEOUT;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -31,7 +32,7 @@ struct Progress {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 pub(super) async fn expire(notifier: Arc<Notifier>, directories: Vec<StaleNames>) {

@@ -19,8 +19,9 @@ use super::process::Process;
 use super::reloads::Reloads;
 use bytes::Bytes;
 use fuser::INodeNo;
+use mooseng_core::sync::Mutex;
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 const INVAL_INODE: i32 = 2;
@@ -72,7 +73,7 @@ impl Notifier {
 
     /// Sends no more notifications, and waits for those in flight.
     pub(super) async fn close(&self) {
-        let Some(device) = self.device.lock().unwrap_or_else(PoisonError::into_inner).take() else { return };
+        let Some(device) = self.device.lock().take() else { return };
         while Arc::strong_count(&device) > 1 {
             tokio::time::sleep(CLOSE_POLL_PAUSE).await;
         }
@@ -102,13 +103,13 @@ impl Notifier {
 
     /// Takes an idle writer or starts one, so that no notification waits behind another.
     pub(super) fn reserve(&self) -> ReservedWriter<'_> {
-        let idle = self.idle_writers.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let idle = self.idle_writers.lock().pop();
         let start = || self.device().and_then(|device| IsolatedWriter::start(&device).ok());
         ReservedWriter { notifier: self, writer: idle.or_else(start) }
     }
 
     fn device(&self) -> Option<Arc<OwnedFd>> {
-        self.device.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.device.lock().clone()
     }
 
     fn send(&self, notification: &[u8]) {
@@ -153,7 +154,7 @@ impl ReservedWriter<'_> {
 
 impl Drop for ReservedWriter<'_> {
     fn drop(&mut self) {
-        let mut idle = self.notifier.idle_writers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.notifier.idle_writers.lock();
         if idle.len() < IDLE_WRITERS_MAX {
             idle.extend(self.writer.take());
         }

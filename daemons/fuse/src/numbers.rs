@@ -12,8 +12,8 @@ use mooseng_client::mount::{FsError, ListEntry};
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Refusal;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::UNIX_EPOCH;
 
 /// From here on, ids would be those of region 63, which no federation has.
@@ -63,7 +63,7 @@ impl InodeNumbers {
     /// Like [`Self::inode`], also for a stale number.
     pub(super) fn owner(&self, number: INodeNo) -> Option<InodeId> {
         if number.0 >= SPARE_MIN {
-            return self.lock().files.get(&number.0).copied();
+            return self.spares.lock().files.get(&number.0).copied();
         }
         InodeId::from_raw(self.swap_root(number.0))
     }
@@ -75,7 +75,7 @@ impl InodeNumbers {
 
     /// Gives a file of a volume the next spare number.
     pub(super) fn renumber(&self, file: InodeId) {
-        let mut spares = self.lock();
+        let mut spares = self.spares.lock();
         spares.last += 1;
         let number = SPARE_MIN | spares.last;
         spares.numbers.entry(file).or_default().push(number);
@@ -84,7 +84,7 @@ impl InodeNumbers {
 
     /// Frees the spare numbers of a file that the kernel no longer has.
     pub(super) fn forget(&self, file: InodeId) {
-        let mut spares = self.lock();
+        let mut spares = self.spares.lock();
         for number in spares.numbers.remove(&file).unwrap_or_default() {
             spares.files.remove(&number);
         }
@@ -92,7 +92,7 @@ impl InodeNumbers {
 
     fn spare_of(&self, inode: InodeId) -> Option<u64> {
         inode.volume()?;
-        self.lock().numbers.get(&inode)?.last().copied()
+        self.spares.lock().numbers.get(&inode)?.last().copied()
     }
 
     fn swap_root(&self, number: u64) -> u64 {
@@ -101,10 +101,6 @@ impl InodeNumbers {
             number if number == INodeNo::ROOT.0 => self.root.raw(),
             number => number,
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Spares> {
-        self.spares.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

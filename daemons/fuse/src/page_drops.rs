@@ -7,9 +7,10 @@ use super::locked_pages::{DropPlan, LockedPages};
 use super::notifier::Notifier;
 use super::process::Process;
 use fuser::INodeNo;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -58,7 +59,7 @@ impl PendingDrops {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, PendingFile>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -6,12 +6,12 @@
 
 use super::inodes::Entry;
 use mooseng_core::id::InodeId;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Max names, apart from one queue of listed files. A full table keeps half of them.
 const NAMES_MAX: usize = 1 << 15;
@@ -105,7 +105,7 @@ impl Paths {
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 }
 

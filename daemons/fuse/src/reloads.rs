@@ -6,11 +6,12 @@
 
 use super::locked_pages::pages_of;
 use mooseng_client::mount::AccessMode;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Max reads that are kept apart for a file. Further ones widen the last, which can delay one write for nothing.
 const READS_MAX: usize = 1_024;
@@ -144,7 +145,7 @@ impl Reloads {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, WatchedFile>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

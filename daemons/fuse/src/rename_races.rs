@@ -6,8 +6,8 @@
 
 use super::inodes::Entry;
 use super::process::Process;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// A repeated call may end without a request. It then counts as ended after this time.
@@ -26,12 +26,12 @@ struct Refused {
 impl RenameRaces {
     /// Must a lookup that has succeeded fail, because the thread's call is still the refused one?
     pub(super) fn still_refuses(&self, thread: Process, entry: &Entry) -> bool {
-        self.lock().get_mut(&thread).and_then(|refused| refused.revalidated.take()).as_ref() == Some(entry)
+        self.0.lock().get_mut(&thread).and_then(|refused| refused.revalidated.take()).as_ref() == Some(entry)
     }
 
     /// Returns false if this is the repeated call, whose error would reach the program.
     pub(super) fn refuse(&self, thread: Process, revalidated: Option<Entry>, now: Instant) -> bool {
-        let mut threads = self.lock();
+        let mut threads = self.0.lock();
         threads.retain(|_, refused| now < refused.at + REPEAT_MAX);
         let is_first = !threads.contains_key(&thread);
         threads.entry(thread).or_insert(Refused { revalidated, at: now });
@@ -40,11 +40,7 @@ impl RenameRaces {
 
     /// The thread has sent its rename, or found a name missing.
     pub(super) fn end(&self, thread: Process) {
-        self.lock().remove(&thread);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Process, Refused>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().remove(&thread);
     }
 }
 

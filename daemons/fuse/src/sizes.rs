@@ -4,9 +4,10 @@
 //! if an invalidation or another reply has reached the inode since the request. So a reply can lower what is known,
 //! but never raises it.
 
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// By the kernel's number.
 #[derive(Default)]
@@ -56,7 +57,7 @@ pub(super) type StoreLock = Arc<tokio::sync::Mutex<()>>;
 impl KernelSizes {
     /// Begins an open for writing. It must wait for the lock, and then call [`Self::end_writer_open`].
     pub(super) fn begin_writer_open(&self, file: u64) -> StoreLock {
-        let mut files = self.lock();
+        let mut files = self.0.lock();
         let file = files.entry(file).or_default();
         file.new_writers += 1;
         file.storing.clone()
@@ -68,7 +69,7 @@ impl KernelSizes {
 
     /// `leased_size` is the size, if the kernel has got it under the current lease.
     pub(super) fn open(&self, file: u64, handle: u64, writes: bool, leased_size: Option<u64>) {
-        let mut files = self.lock();
+        let mut files = self.0.lock();
         let file = files.entry(file).or_default();
         if file.handles.is_empty() {
             file.size_min = leased_size.unwrap_or(0);
@@ -96,11 +97,11 @@ impl KernelSizes {
     }
 
     pub(super) fn oldest_handle(&self, file: u64) -> Option<u64> {
-        self.lock().get(&file)?.handles.keys().next().copied()
+        self.0.lock().get(&file)?.handles.keys().next().copied()
     }
 
     pub(super) fn is_open(&self, file: u64) -> bool {
-        self.lock().contains_key(&file)
+        self.0.lock().contains_key(&file)
     }
 
     /// Records that another mount may change the file.
@@ -109,7 +110,8 @@ impl KernelSizes {
     }
 
     pub(super) fn recall_if(&self, is_recalled: impl Fn(u64) -> bool) {
-        self.lock()
+        self.0
+            .lock()
             .iter_mut()
             .filter(|(number, _)| is_recalled(**number))
             .for_each(|(_, file)| file.recall());
@@ -181,17 +183,13 @@ impl KernelSizes {
     }
 
     fn update<T>(&self, number: u64, change: impl FnOnce(&mut OpenFile) -> T) -> Option<T> {
-        let mut files = self.lock();
+        let mut files = self.0.lock();
         let file = files.get_mut(&number)?;
         let result = change(file);
         if file.handles.is_empty() && file.new_writers == 0 {
             files.remove(&number);
         }
         Some(result)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, OpenFile>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

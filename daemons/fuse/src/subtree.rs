@@ -13,12 +13,13 @@ use mooseng_core::history::{SnapshotNumber, View};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Attr, Caller, FileKind, Name, Query, Refusal};
 use mooseng_core::share::Tenant;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_fs::process::own_caller;
 use std::ffi::OsStr;
 use std::ops::Deref;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 
 /// A mount, seen from one of its directories.
@@ -118,7 +119,7 @@ impl Subtree {
     }
 
     pub(super) fn known(&self) -> MutexGuard<'_, KnownInodes<Kept>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// Who pays for a handle of this inode, or of a new file in it.

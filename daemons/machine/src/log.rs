@@ -5,6 +5,7 @@ use crate::{BootClock, LogEvent, LogFormat, RECORDER};
 use mooseng_core::env::Clock;
 use mooseng_core::event::Event;
 use mooseng_core::id::InodeId;
+use mooseng_core::sync::Mutex;
 use mooseng_core::telemetry::Counter;
 use mooseng_net::proto::telemetry::ReportedEvent;
 use std::fmt::{self, Display};
@@ -13,7 +14,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 const LINES_MAX: usize = 1_024;
@@ -125,7 +126,7 @@ impl Log {
     /// Queues an event for the consoles. A full queue drops the oldest of its least severe ones.
     fn keep(&self, event: &LogEvent) {
         let Some(event) = event.reported(BootClock.wall()) else { return };
-        let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut events = self.events.lock();
         events.push(event);
         if events.len() > EVENTS_MAX {
             let least = (0..events.len()).rev().max_by_key(|at| events[*at].level);
@@ -135,7 +136,7 @@ impl Log {
     }
 
     pub(super) fn take_events(&self) -> Vec<ReportedEvent> {
-        std::mem::take(&mut self.events.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.events.lock())
     }
 
     fn print(&self, event: &LogEvent) {

@@ -4,11 +4,12 @@
 //! context switches instead of one.
 
 use futures::channel::oneshot;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::future::pending;
 use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
@@ -182,7 +183,7 @@ impl PoolShared {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 #[cfg(test)]

@@ -3,9 +3,10 @@
 //! A key may grow only while it holds no more than is free, so a full budget refuses its largest holders first. A key
 //! that holds little always gets in, even beyond the total. The operator's grants bound that excess.
 
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 pub(crate) struct Budget {
@@ -36,17 +37,13 @@ impl Budget {
         Arc::new(Share { budget: self.clone(), held: AtomicUsize::new(0), turn: tokio::sync::Mutex::new(()) })
     }
 
-    fn usage(&self) -> MutexGuard<'_, Usage> {
-        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn used(&self) -> usize {
-        self.usage().used
+        self.usage.lock().used
     }
 
     /// Refuses further reservations, and waits for the end of all others.
     pub(crate) async fn drain(&self) {
-        self.usage().is_closed = true;
+        self.usage.lock().is_closed = true;
         self.wait_for(|| (self.used() == 0).then_some(())).await;
     }
 
@@ -88,7 +85,7 @@ impl Share {
 
     fn take(&self, amount: usize) -> bool {
         let Limits { total, of_key_min, of_key_max } = self.budget.limits;
-        let mut usage = self.budget.usage();
+        let mut usage = self.budget.usage.lock();
         let allowed = total.saturating_sub(usage.used).min(of_key_max).max(of_key_min);
         let fits = !usage.is_closed && self.held() + amount <= allowed;
         if fits {
@@ -117,7 +114,7 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         let budget = &self.share.budget;
-        let mut usage = budget.usage();
+        let mut usage = budget.usage.lock();
         usage.used -= self.amount;
         self.share.held.fetch_sub(self.amount, Ordering::Relaxed);
         drop(usage);

@@ -7,9 +7,10 @@ use crate::listener::Peer;
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::http::Extensions;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use s3s::{S3Error, S3Result, StdError, s3_error};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Sleep, sleep};
@@ -52,7 +53,7 @@ impl Exchange {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) fn may_reply_early(&self) -> bool {

@@ -14,7 +14,7 @@ use rustix::process::{Resource, getrlimit};
 use s3s::{S3Error, S3Result, StdError, s3_error};
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -54,7 +54,7 @@ pub(crate) struct Key {
     export: BrokeredExport,
     pub(crate) memory: Arc<Share>,
     pub(crate) connections: Arc<Share>,
-    warned: std::sync::Mutex<Option<Instant>>,
+    warned: mooseng_core::sync::Mutex<Option<Instant>>,
     /// With the time of its last use.
     mount: Mutex<Option<(Lease, Instant)>>,
 }
@@ -98,7 +98,7 @@ impl Keys {
 
     /// The error for a key at a limit. The log tells the operator which key that is.
     pub(crate) fn slow_down(&self, key: &Key, resource: &str) -> S3Error {
-        let mut warned = key.warned.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warned = key.warned.lock();
         if warned.is_none_or(|last| last.elapsed() > WARNING_INTERVAL) {
             *warned = Some(Instant::now());
             let name = key.export.export.name();

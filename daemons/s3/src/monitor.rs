@@ -5,11 +5,12 @@ use crate::keys::Keys;
 use futures::future::BoxFuture;
 use hyper::header::CONTENT_LENGTH;
 use mooseng_api::http::{Metrics, Monitored};
+use mooseng_core::sync::Mutex;
 use mooseng_core::telemetry::Histogram;
 use mooseng_net::proto::telemetry::ProcessRole;
 use s3s::HttpResponse;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) struct Monitor {
@@ -38,7 +39,7 @@ impl Monitor {
     /// `time` ends with the head of the reply.
     pub(crate) fn record(&self, request: &State, reply: &HttpResponse, time: Duration) {
         let name = request.operation.as_deref().unwrap_or("Unauthenticated");
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         counts.received_bytes += request.received_bytes;
         if name == "GetObject" {
             let length = reply.headers().get(CONTENT_LENGTH).and_then(|value| value.to_str().ok());
@@ -62,7 +63,7 @@ impl Monitored for Monitor {
 
     fn metrics(&self) -> BoxFuture<'_, Metrics> {
         let mut metrics = self.keys.metrics();
-        let counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let counts = self.counts.lock();
         metrics.add("mooseng_s3_received_bytes_total", "counter", [(Vec::new(), counts.received_bytes)]);
         metrics.add("mooseng_s3_served_bytes_total", "counter", [(Vec::new(), counts.served_bytes)]);
         for (name, operation) in &counts.operations {

@@ -2,11 +2,11 @@
 
 use crate::user::Failure;
 use mooseng_core::random::Rng;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_machine::RealEnv;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 const SLOTS: u16 = u16::MAX;
@@ -45,7 +45,7 @@ impl Throttle {
         }
         let result = check.await;
         if !matches!(result, Err(Failure::Refused(_))) {
-            let mut slots = self.slots();
+            let mut slots = self.slots.lock();
             for (slot, cost) in costs {
                 slots[slot] = slots[slot] - cost;
             }
@@ -56,7 +56,7 @@ impl Throttle {
     /// Adds all costs, or none if one is too much.
     fn charge(&self, costs: [(usize, Duration); 2]) -> bool {
         let now = self.env.clock().now();
-        let mut slots = self.slots();
+        let mut slots = self.slots.lock();
         let fits = costs.iter().all(|&(slot, cost)| slots[slot].since(now) + cost <= DEBT_MAX);
         if fits {
             for (slot, cost) in costs {
@@ -70,9 +70,5 @@ impl Throttle {
         let mut hasher = DefaultHasher::new();
         (self.secret, account, address).hash(&mut hasher);
         (hasher.finish() % u64::from(SLOTS)) as usize
-    }
-
-    fn slots(&self) -> MutexGuard<'_, Vec<Instant>> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

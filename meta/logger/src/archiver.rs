@@ -10,12 +10,13 @@ use mooseng_core::env::{Address, DiskError, sleep, timeout_at};
 use mooseng_core::event::Event;
 use mooseng_core::id::ClusterId;
 use mooseng_core::probe;
+use mooseng_core::sync::MutexGuard;
 use mooseng_core::time::{Instant, WallTime};
 use mooseng_meta_server::backup::BackupError;
 use mooseng_net::proto::metalogger::{
     MetaloggerProblemKind, MetaloggersClient, ReadLogReply, ReadLogRequest,
 };
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 const PAUSE_FACTOR_MAX: u32 = 32;
@@ -25,7 +26,7 @@ pub(crate) struct Archiver {
     events: Option<EventStore>,
     /// The archive's progress changes only under this lock.
     writer: Mutex<Writer>,
-    shared: std::sync::Mutex<Shared>,
+    shared: mooseng_core::sync::Mutex<Shared>,
     /// When the first periodic backup is due.
     backup_due: Instant,
     clock: SavedClock,
@@ -70,17 +71,13 @@ impl Archiver {
         }))
     }
 
-    fn shared(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns an error if the servers belong to another cluster. If none answers, also asks the configured ones.
     pub(crate) async fn watch_servers(&self) -> StartError {
         let Context { env, config, members, .. } = &self.context;
         let mut was_silent = false;
         loop {
             sleep(env, config.announce_interval).await;
-            let shared = self.shared();
+            let shared = self.shared.lock();
             if let Some(refusal) = &shared.refusal {
                 return refusal.clone();
             }
@@ -103,19 +100,19 @@ impl Archiver {
         let client = MetaloggersClient::new(channels.to(server));
         while members.get().contains(server) {
             let archived = self.context.status(|status| status.archived.clone());
-            let mut request = self.shared().fetch.request(server, &archived);
+            let mut request = self.shared.lock().fetch.request(server, &archived);
             request.notes = self.context.notes.request();
             let sent = env.clock().now();
             let pause = match client.read_log(&request, sent + config.fetch_timeout).await {
                 Ok(reply) => self.store_reply(server, &request, sent, reply).await,
                 Err(error) => {
-                    self.shared().failure = format!("{server}: {error}");
+                    self.shared.lock().failure = format!("{server}: {error}");
                     2 * config.fetch_pause
                 }
             };
             env.clock().sleep_until(sent + pause).await;
         }
-        self.shared().fetch.forget(server);
+        self.shared.lock().fetch.forget(server);
     }
 
     /// Returns the time from this call to the next.
@@ -129,7 +126,7 @@ impl Archiver {
         let Context { env, config, members, .. } = &self.context;
         let mut writer = self.writer.lock().await;
         let fetched = {
-            let mut shared = self.shared();
+            let mut shared = self.shared.lock();
             match shared.fetch.origin(&reply) {
                 Origin::Current => members.set(&reply.members),
                 Origin::EarlierGeneration => {
@@ -154,7 +151,7 @@ impl Archiver {
         if !fetched.records.is_empty() && !self.append(&mut writer, &fetched.records).await {
             return config.backup_pause;
         }
-        let complete_at = self.shared().fetch.stored(server, sent, writer.progress());
+        let complete_at = self.shared.lock().fetch.stored(server, sent, writer.progress());
         self.context.update(|status| status.complete_at = complete_at);
         if fetched.has_more { Duration::ZERO } else { config.fetch_pause }
     }
@@ -220,7 +217,7 @@ impl Archiver {
         let mut writer = self.writer.lock().await;
         let first = (writer.progress().cluster == 0).then(|| "the archive begins".to_owned());
         let reason = self.context.status(|status| status.backup_demand.clone()).or(first);
-        let plan = self.shared().fetch.plan_backup(writer.progress(), reason.is_some())?;
+        let plan = self.shared.lock().fetch.plan_backup(writer.progress(), reason.is_some())?;
         let number = writer.number_for_backup().await;
         publish(&self.context, &writer);
         drop(writer);
@@ -245,7 +242,7 @@ impl Archiver {
         loop {
             let mut writer = self.writer.lock().await;
             let records =
-                self.shared().fetch.begin_anew(plan, backup.positions(), gap.clone(), writer.progress());
+                self.shared.lock().fetch.begin_anew(plan, backup.positions(), gap.clone(), writer.progress());
             self.context.update(|status| status.backup_demand = None);
             if self.append(&mut writer, &records).await {
                 if writer.progress().gaps > 0 {

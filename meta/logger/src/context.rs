@@ -6,6 +6,7 @@ use crate::audit::NoteInbox;
 use futures::future::poll_fn;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::{Instant, WallTime};
 use mooseng_meta_server::backup::LeaderClient;
 use mooseng_net::hosts::LeaderRoute;
@@ -13,7 +14,7 @@ use mooseng_net::proto::metalogger::{MetaloggerProblem, MetaloggerProblemKind};
 use mooseng_net::rpc::Channels;
 use mooseng_net::rpc::route::MemberList;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 /// How far the tasks have come, and what they ask of each other.
@@ -82,12 +83,12 @@ impl Context {
     }
 
     pub fn status<T>(&self, read: impl FnOnce(&Status) -> T) -> T {
-        read(&self.lock().status)
+        read(&self.shared.lock().status)
     }
 
     /// Changes the status, and wakes the tasks that wait for it.
     pub fn update<T>(&self, change: impl FnOnce(&mut Status) -> T) -> T {
-        let mut shared = self.lock();
+        let mut shared = self.shared.lock();
         let result = change(&mut shared.status);
         let waiting = std::mem::take(&mut shared.waiting);
         drop(shared);
@@ -98,7 +99,7 @@ impl Context {
     /// Waits until the status meets a condition.
     pub async fn until(&self, condition: impl Fn(&Status) -> bool) {
         poll_fn(|task| {
-            let mut shared = self.lock();
+            let mut shared = self.shared.lock();
             if condition(&shared.status) {
                 return Poll::Ready(());
             }
@@ -117,7 +118,7 @@ impl Context {
 
     /// Like [`Self::report`], for a problem that has its own alert.
     pub fn report_as(&self, task: &'static str, kind: MetaloggerProblemKind, problem: Option<String>) {
-        let problems = &mut self.lock().status.problems;
+        let problems = &mut self.shared.lock().status.problems;
         if problems.get(task).map(|old| &old.detail) == problem.as_ref() {
             return;
         }
@@ -136,9 +137,5 @@ impl Context {
     /// Has the archive take a new backup and record a gap, because its entries are of no use.
     pub fn demand_backup(&self, reason: String) {
         self.update(|status| status.backup_demand = Some(reason));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -5,10 +5,11 @@
 
 use crate::Members;
 use mooseng_core::id::ServerId;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_net::proto::raft::ServerCondition;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A link is broken after this many failed checks in a row.
@@ -58,7 +59,7 @@ pub struct SharedConditions(Arc<Mutex<Conditions>>);
 
 impl SharedConditions {
     pub fn lock(&self) -> MutexGuard<'_, Conditions> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -3,8 +3,8 @@
 
 use futures::task::AtomicWaker;
 use mooseng_core::plant;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,12 +49,8 @@ impl<T> Inbox<T> {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, InboxQueue<T>> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn put(&self, lane: Lane, item: T) -> Result<(), Full> {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         if queue.is_closed {
             return Ok(());
         }
@@ -74,17 +70,17 @@ impl<T> Inbox<T> {
 
     /// Drops all items, now and later, so that their senders stop waiting for replies.
     pub fn close(&self) {
-        self.lock().is_closed = true;
+        self.queue.lock().is_closed = true;
         while self.take().is_some() {}
     }
 
     /// The number of items in a lane.
     pub fn waiting(&self, lane: Lane) -> usize {
-        self.lock().counts[lane as usize]
+        self.queue.lock().counts[lane as usize]
     }
 
     pub fn take(&self) -> Option<T> {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         let (lane, item) = queue.items.pop_front()?;
         queue.counts[lane as usize] -= 1;
         Some(item)
@@ -93,7 +89,7 @@ impl<T> Inbox<T> {
     /// Ready if the queue is not empty. Otherwise the next `put` wakes the task.
     pub fn poll(&self, context: &Context<'_>) -> Poll<()> {
         self.waker.register(context.waker());
-        if self.lock().items.is_empty() { Poll::Pending } else { Poll::Ready(()) }
+        if self.queue.lock().items.is_empty() { Poll::Pending } else { Poll::Ready(()) }
     }
 }
 

@@ -7,9 +7,10 @@
 //! Safety does not depend on this. A quiescent replica only delays elections, and a quiescent leader has no lease.
 
 use mooseng_core::id::{GroupId, ServerId};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,7 +52,7 @@ pub struct SharedPresence(Arc<Mutex<PresenceTable>>);
 
 impl SharedPresence {
     pub fn lock(&self) -> MutexGuard<'_, PresenceTable> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

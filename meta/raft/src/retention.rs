@@ -12,10 +12,11 @@ use crate::replica::CommittedEntry;
 use futures::channel::oneshot;
 use mooseng_core::id::GroupId;
 use mooseng_core::identity::Principal;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 #[cfg(test)]
@@ -92,7 +93,7 @@ impl SharedRetention {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, Retention> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

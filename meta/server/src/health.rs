@@ -32,7 +32,7 @@ use mooseng_net::proto::drain::CheckStopRequest;
 use mooseng_net::proto::groups::GroupKeyUse;
 use mooseng_net::rpc::Status;
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Max slices, or directory entries and extents, that one call visits.
@@ -137,8 +137,8 @@ impl Health {
             let counter = tables.health.clone();
             let tracker = tables.tolerance.clone();
             let count = move || {
-                let mut counter = counter.lock().unwrap_or_else(PoisonError::into_inner);
-                let mut tracker = tracker.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut counter = counter.lock();
+                let mut tracker = tracker.lock();
                 (counter.advance(&state, &view, RECORDS_MAX), tracker.advance(&state, &view, RECORDS_MAX))
             };
             let (pass, complete) = self.env.compute(bytes, count).await;
@@ -229,8 +229,7 @@ impl Question for CheckStop {
         let tracker = leader.leaders.tables(leader.group).tolerance.clone();
         let bytes = batch_bytes(&state);
         let begin = move || {
-            let complete =
-                tracker.lock().unwrap_or_else(PoisonError::into_inner).advance(&state, &view, RECORDS_MAX);
+            let complete = tracker.lock().advance(&state, &view, RECORDS_MAX);
             Box::new(StopCheck::new(state, view, &request, complete))
         };
         let mut check = leader.leaders.env.compute(bytes, begin).await;

@@ -58,6 +58,7 @@ pub use upgrade::{survey_answer, survey_question};
 use futures::future::BoxFuture;
 use mooseng_core::env::{Address, DiskError, Env};
 use mooseng_core::id::{GroupId, SLOTS};
+use mooseng_core::sync::Mutex;
 use mooseng_meta_raft::condition::SharedConditions;
 use mooseng_meta_raft::disk_space::DiskUsage;
 use mooseng_meta_raft::quiescence::SharedPresence;
@@ -85,7 +86,7 @@ use mooseng_net::proto::upgrade::{ProcessHandler, UpgradeHandler};
 use mooseng_net::proto::views::ViewsHandler;
 use mooseng_net::rpc::{self, Channels};
 use mooseng_storage::{Identity, Role, StorageError};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 /// Why a server does not start, or stops: one line for an operator.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -8,12 +8,13 @@ use futures::channel::oneshot;
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::event::Event;
 use mooseng_core::id::GroupId;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::{limit, plant, probe};
 use mooseng_meta_raft::handle::Input;
 use mooseng_net::proto::admin::ScrubReply;
 use mooseng_storage::{Identity, Journal, Role, SnapshotReader};
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 const SCRUB_PAUSE: Duration = Duration::from_secs(6 * 3_600);
@@ -72,12 +73,8 @@ impl Scrubber {
         Self { leaders: hosts.leaders.clone(), hosts, journal, faults, turn }
     }
 
-    fn faults(&self) -> MutexGuard<'_, BTreeSet<Fault>> {
-        self.faults.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn warnings(&self) -> Vec<String> {
-        self.faults().iter().map(|fault| fault.warning()).collect()
+        self.faults.lock().iter().map(|fault| fault.warning()).collect()
     }
 }
 
@@ -105,19 +102,19 @@ impl Scrubber {
         self.env.spawn("scrub", async move {
             let _turn = scrubber.turn.lock().await;
             scrubber.check_all().await;
-            let found = scrubber.faults().clone();
+            let found = scrubber.faults.lock().clone();
             if found.contains(&Fault::MasterKey) {
                 scrubber.hosts.save_master_keys_again().await;
                 scrubber.check(Fault::MasterKey).await;
             }
             let healing = async {
-                while scrubber.faults().iter().any(|fault| fault.heals_by_itself()) {
+                while scrubber.faults.lock().iter().any(|fault| fault.heals_by_itself()) {
                     sleep(&scrubber.env, HEALING_PAUSE).await;
                     scrubber.check_again().await;
                 }
             };
             let _ = timeout(&scrubber.env, HEALING_MAX, healing).await;
-            let healed = found.difference(&scrubber.faults()).map(|fault| fault.name()).collect();
+            let healed = found.difference(&scrubber.faults.lock()).map(|fault| fault.name()).collect();
             let _ = sender.send(ScrubReply { healed, faults: scrubber.warnings() });
         });
         reply.await.unwrap_or_default()
@@ -133,7 +130,7 @@ impl Scrubber {
     }
 
     async fn check_again(&self) {
-        let faults = self.faults().clone();
+        let faults = self.faults.lock().clone();
         for fault in faults {
             self.check(fault).await;
         }
@@ -147,9 +144,9 @@ impl Scrubber {
             Fault::Snapshot(group) => self.is_snapshot_damaged(group).await,
             Fault::MasterKey => self.is_master_key_missing().await,
         };
-        if is_present && self.faults().insert(fault) {
+        if is_present && self.faults.lock().insert(fault) {
             self.env.note(Event::Note(fault.warning()));
-        } else if !is_present && self.faults().remove(&fault) {
+        } else if !is_present && self.faults.lock().remove(&fault) {
             probe!("damage to the metadata on disk is healed");
             self.env.note(Event::Note(format!("healed: {}", fault.name())));
         }

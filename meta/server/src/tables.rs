@@ -8,6 +8,7 @@ use crate::snapshots::SweepProgress;
 use crate::volumes::VolumeImages;
 use mooseng_core::extent::EXTENT_BYTES;
 use mooseng_core::id::SessionId;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_meta_maintenance::compaction::{CompactionConfig, Planner};
 use mooseng_meta_maintenance::disk_lists::ListedDisks;
 use mooseng_meta_maintenance::health::{HealthCounter, ToleranceTracker};
@@ -15,7 +16,7 @@ use mooseng_meta_maintenance::registry::Registry;
 use mooseng_meta_maintenance::workers::WorkerTable;
 use mooseng_meta_state::owner_quota::CapReporter;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 pub(super) struct LeaderTables {
     registry: Mutex<Registry>,
@@ -75,48 +76,48 @@ impl LeaderTables {
     }
 
     pub(super) fn with_progress<T>(&self, access: impl FnOnce(&mut MaintenanceProgress) -> T) -> T {
-        access(&mut self.progress.lock().unwrap_or_else(PoisonError::into_inner))
+        access(&mut self.progress.lock())
     }
 
     pub(super) fn with_registry<T>(&self, access: impl FnOnce(&mut Registry) -> T) -> T {
-        access(&mut self.registry.lock().unwrap_or_else(PoisonError::into_inner))
+        access(&mut self.registry.lock())
     }
 
     /// Locked after the registry, never before it.
     pub(super) fn disks(&self) -> MutexGuard<'_, ListedDisks> {
-        self.disks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.disks.lock()
     }
 
     /// As in `LeaderReport`.
     pub(super) fn misplaced(&self) -> MutexGuard<'_, BTreeMap<u32, u64>> {
-        self.misplaced.lock().unwrap_or_else(PoisonError::into_inner)
+        self.misplaced.lock()
     }
 
     pub(super) fn workers(&self) -> MutexGuard<'_, WorkerTable> {
-        self.workers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.workers.lock()
     }
 
     pub(super) fn stages(&self) -> MutexGuard<'_, StageTable> {
-        self.stages.lock().unwrap_or_else(PoisonError::into_inner)
+        self.stages.lock()
     }
 
     pub(super) fn images(&self) -> MutexGuard<'_, ImageTable> {
-        self.images.lock().unwrap_or_else(PoisonError::into_inner)
+        self.images.lock()
     }
 
     pub(super) fn volume_images(&self) -> MutexGuard<'_, VolumeImages> {
-        self.volume_images.lock().unwrap_or_else(PoisonError::into_inner)
+        self.volume_images.lock()
     }
 
     pub(super) fn claims(&self) -> MutexGuard<'_, AllowanceClaims> {
-        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
+        self.claims.lock()
     }
 
     pub(super) fn cap_reporter(&self) -> MutexGuard<'_, CapReporter> {
-        self.cap_reporter.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cap_reporter.lock()
     }
 
     pub(super) fn registered(&self) -> MutexGuard<'_, BTreeSet<SessionId>> {
-        self.registered.lock().unwrap_or_else(PoisonError::into_inner)
+        self.registered.lock()
     }
 }

@@ -10,12 +10,13 @@ use futures::future::join_all;
 use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::GroupId;
 use mooseng_core::plant;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_service::Outbox;
 use mooseng_meta_service::transaction::Message;
 use mooseng_net::proto::groups::{GroupMessage, GroupMessages, GroupsClient};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Max messages that wait for one group.
@@ -34,14 +35,10 @@ type Letter = (GroupId, Message);
 pub(crate) struct Couriers(Arc<Mutex<BTreeMap<GroupId, mpsc::Sender<Letter>>>>);
 
 impl Couriers {
-    fn queues(&self) -> MutexGuard<'_, BTreeMap<GroupId, mpsc::Sender<Letter>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn outbox(&self) -> Outbox {
         let couriers = self.clone();
         Outbox::new(move |sender, receiver, message| {
-            if let Some(queue) = couriers.queues().get_mut(&receiver) {
+            if let Some(queue) = couriers.0.lock().get_mut(&receiver) {
                 let _ = queue.try_send((sender, message));
             }
         })
@@ -50,7 +47,7 @@ impl Couriers {
 
 pub(crate) fn start_courier(server: &Arc<MetaServer>, group: GroupId) {
     let (sender, receiver) = mpsc::channel(QUEUED_MAX);
-    server.couriers.queues().insert(group, sender);
+    server.couriers.0.lock().insert(group, sender);
     server.env.spawn("courier", run(server.clone(), group, receiver));
 }
 

@@ -13,10 +13,11 @@ use super::route::MemberList;
 use futures::channel::oneshot;
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::identity::Claims;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe, share};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Current usage of a limit.
@@ -143,7 +144,7 @@ impl SlotPool {
     }
 
     fn lock(&self) -> MutexGuard<'_, AdmissionState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     pub(super) fn capacity(&self) -> Capacity {

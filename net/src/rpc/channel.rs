@@ -18,6 +18,7 @@ use futures::channel::oneshot;
 use mooseng_core::env::{Address, Body, Env, Received};
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{Claims, Principal, Role, Roles};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::telemetry::{CallSpan, Peer, ServerTimes};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
@@ -25,7 +26,7 @@ use prost::Message;
 use rand_chacha::ChaCha8Rng;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
@@ -378,7 +379,7 @@ impl ChannelState {
 impl ChannelInner {
     /// Ignores poisoning: no code panics under this lock, and the state would stay consistent if it did.
     pub(super) fn lock(&self) -> MutexGuard<'_, ChannelState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn admit(&self, state: &mut ChannelState, now: Instant) -> Result<(), CallError> {

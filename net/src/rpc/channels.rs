@@ -3,8 +3,9 @@
 use super::{Channel, ChannelConfig};
 use mooseng_core::env::{Address, Env};
 use mooseng_core::id::ServerId;
+use mooseng_core::sync::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// Max channels kept. Addresses may come from requests, so their number needs a limit.
 const CHANNELS_MAX: usize = 4_096;
@@ -36,7 +37,7 @@ impl Channels {
     }
 
     fn get(&self, target: Target) -> Channel {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.channels.lock();
         if channels.len() >= CHANNELS_MAX && !channels.contains_key(&target) {
             channels.pop_first();
         }

@@ -14,10 +14,11 @@ use crate::proto::rpc::StatusDetail;
 use futures::future::{AbortHandle, AbortRegistration};
 use mooseng_core::env::{Address, Body, Frame, Received};
 use mooseng_core::identity::{Claims, Roles};
+use mooseng_core::sync::Mutex;
 use mooseng_core::telemetry::{ServerTimes, TraceId};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A larger call is never high priority, whatever its method.
@@ -150,8 +151,7 @@ impl Dispatcher {
 
     /// Gives more time to the calls that have asked for it. Returns the frames that say so to the caller.
     pub(super) fn extend_calls(&mut self, now: impl Fn() -> Instant) -> Vec<Frame> {
-        let mut numbers =
-            std::mem::take(&mut *self.extensions.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut numbers = std::mem::take(&mut *self.extensions.lock());
         numbers.retain(|number| self.in_flight.extend(*number, now()) && !is_one_way(*number));
         numbers.into_iter().map(|number| signal(Kind::Progress, number)).collect()
     }

@@ -11,12 +11,13 @@ use bytes::Bytes;
 use futures::future::Either;
 use mooseng_core::env::{Address, Body};
 use mooseng_core::identity::{Claims, Principal, Roles};
+use mooseng_core::sync::Mutex;
 use mooseng_core::telemetry::ServerTimes;
 use mooseng_core::time::Instant;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 
 /// A method of a service. Its number is assigned in the .proto file and never changes.
 #[derive(Clone, Copy, Debug)]
@@ -92,7 +93,7 @@ impl Extension {
     /// Lets the call's time start anew, on both sides. Only the handler's own future may do this.
     pub fn renew(&self) {
         if let Some(requests) = &self.requests {
-            requests.lock().unwrap_or_else(PoisonError::into_inner).push(self.number);
+            requests.lock().push(self.number);
         }
     }
 }

@@ -4,9 +4,10 @@
 
 use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::event::Event;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 const WINDOW: Duration = Duration::from_secs(10);
@@ -65,7 +66,7 @@ pub(super) struct PeerLog(Arc<Mutex<LogWindow>>);
 
 impl PeerLog {
     fn lock(&self) -> MutexGuard<'_, LogWindow> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Logs a line about `peer`, subject to the rate limit.

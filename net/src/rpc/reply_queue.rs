@@ -6,10 +6,10 @@ use super::header::{Header, Kind};
 use bytes::Bytes;
 use mooseng_core::env::{Env, Frame, Received};
 use mooseng_core::plant;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -38,12 +38,12 @@ impl<'a> ReplyQueue<'a> {
     }
 
     pub(super) fn push(&self, frame: Frame) {
-        self.lock().frames.push_back(frame);
+        self.queue.lock().frames.push_back(frame);
     }
 
     pub(super) fn push_reply(&self, number: u64, frame: Frame) {
         if flow::is_large(frame.body.len()) {
-            self.lock().flow.push(number, frame.head, frame.body);
+            self.queue.lock().flow.push(number, frame.head, frame.body);
         } else {
             self.push(frame);
         }
@@ -51,7 +51,7 @@ impl<'a> ReplyQueue<'a> {
 
     /// Records that more of an incomplete frame has arrived. The caller's ping would wait behind it.
     pub(super) fn on_bytes(&self, now: Instant) {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         if now >= *queue.progress_due.get_or_insert(now + PROGRESS_INTERVAL) {
             queue.progress_due = Some(now + PROGRESS_INTERVAL);
             plant!("only-whole-frames-count", queue.frames.push_back(flow::signal(Kind::Progress, 0)), ());
@@ -60,7 +60,7 @@ impl<'a> ReplyQueue<'a> {
 
     /// Takes what concerns large bodies, and gives a call its whole body. An error describes a protocol violation.
     pub(super) fn on_frame(&self, head: Header, received: &mut Received, now: Instant) -> Result<(), String> {
-        let flow = &mut self.lock().flow;
+        let flow = &mut self.queue.lock().flow;
         match head.kind {
             Kind::Mark => flow.on_mark(head.number, now),
             Kind::Ack => drop(flow.on_ack(head, now, self.env.clock().wall())?),
@@ -75,41 +75,37 @@ impl<'a> ReplyQueue<'a> {
 
     /// When to call [`Self::on_timer`].
     pub(super) fn due(&self) -> Instant {
-        self.lock().flow.due().unwrap_or(Instant::MAX)
+        self.queue.lock().flow.due().unwrap_or(Instant::MAX)
     }
 
     pub(super) fn on_timer(&self, now: Instant) {
-        self.lock().flow.on_timer(now);
+        self.queue.lock().flow.on_timer(now);
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.lock().len() >= self.frames_max
+        self.queue.lock().len() >= self.frames_max
     }
 
     /// Has everything been sent?
     pub(super) fn is_flushed(&self) -> bool {
-        let queue = self.lock();
+        let queue = self.queue.lock();
         queue.len() == 0 && !queue.sending
     }
 
     /// Returns the next frame. Call it only after the previous one has been sent.
     pub(super) fn next(&self) -> impl Future<Output = Frame> {
         poll_fn(|_| {
-            let mut queue = self.lock();
+            let mut queue = self.queue.lock();
             let frame = queue.next(self.env.clock().now(), self.frames_max);
             queue.sending = frame.is_some();
             frame.map_or(Poll::Pending, Poll::Ready)
         })
     }
-
-    fn lock(&self) -> MutexGuard<'_, QueuedReplies> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for ReplyQueue<'_> {
     fn drop(&mut self) {
-        let flow = &mut self.lock().flow;
+        let flow = &mut self.queue.lock().flow;
         flow.reset();
         flow.report(self.env.recorder());
     }

@@ -2,7 +2,7 @@
 
 use mooseng_core::identity::{Claims, Principal};
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 /// The refusal that a server sends when a revoked principal connects.
 pub const REMOVED: &str = "this host or credential was removed from the cluster";
@@ -20,12 +20,12 @@ impl Revoked {
     }
 
     pub fn count(&self) -> u64 {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).len() as u64
+        self.read().len() as u64
     }
 
     /// All principals, unless the caller knows as many.
     pub fn list_unless_known(&self, count: u64) -> Vec<String> {
-        let set = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let set = self.read();
         if set.len() as u64 == count { Vec::new() } else { set.iter().map(ToString::to_string).collect() }
     }
 
@@ -34,12 +34,16 @@ impl Revoked {
     }
 
     pub fn has_principal(&self, principal: &Principal) -> bool {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).contains(principal)
+        self.read().contains(principal)
     }
 
     pub(super) fn contains_any(&self, callers: [Option<&Claims>; 2]) -> bool {
-        let set = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let set = self.read();
         let mut principals = callers.iter().flatten().map(|caller| &caller.principal);
         principals.any(|one| set.contains(one) || one.owner().is_some_and(|owner| set.contains(&owner)))
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, BTreeSet<Principal>> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -6,7 +6,8 @@ use super::status::{CallError, Code};
 use mooseng_core::env::Address;
 use mooseng_core::plant;
 use mooseng_core::random::Rng;
-use std::sync::{Arc, Mutex, PoisonError};
+use mooseng_core::sync::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Initial and max delay after a whole round of servers has failed.
@@ -27,7 +28,7 @@ pub struct MemberList(Arc<Mutex<Vec<Address>>>);
 
 impl MemberList {
     pub fn get(&self) -> Vec<Address> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     /// Ignores an empty list.
@@ -35,7 +36,7 @@ impl MemberList {
         let members = members.iter().map(AsRef::as_ref).filter(|address| !address.is_empty());
         let members: Vec<Address> = members.take(SERVERS_MAX / 2).map(Address::new).collect();
         if !members.is_empty() {
-            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = members;
+            *self.0.lock() = members;
         }
     }
 }

@@ -10,10 +10,11 @@ use crate::rpc::liveness::LivenessConfig;
 use crate::rpc::{Channel, ChannelConfig};
 use futures::future::join;
 use mooseng_core::env::{Address, Env, sleep};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::telemetry::{Activity, Counter, Recorder, nanos};
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -62,10 +63,6 @@ pub async fn keep_reporting(env: Env, servers: LeaderRoute, source: impl ReportS
 }
 
 impl Reporter<'_> {
-    fn consoles(&self) -> MutexGuard<'_, BTreeMap<String, KnownConsole>> {
-        self.consoles.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// While no metadata server answers, the consoles stay the same.
     async fn follow_consoles(&self, mut servers: LeaderRoute) {
         let started = self.env.clock().now();
@@ -75,7 +72,7 @@ impl Reporter<'_> {
             let listed = servers.call(list_consoles).await;
             let now = self.env.clock().now();
             if let Ok(listed) = listed {
-                let mut consoles = self.consoles();
+                let mut consoles = self.consoles.lock();
                 let connect = |address: &String| {
                     let channel = Channel::new(self.env, Address::new(address.as_str()), config);
                     KnownConsole { client: TelemetryClient::new(channel), listed: now, has_report: false }
@@ -102,7 +99,7 @@ impl Reporter<'_> {
             tick = (tick + INTERVAL).max(clock.now() + INTERVAL / 4);
             clock.sleep_until(tick).await;
             let is_due = tick.since(reported) >= IDLE_INTERVAL;
-            if self.consoles().is_empty() {
+            if self.consoles.lock().is_empty() {
                 if is_due {
                     builder = ReportBuilder::new(self.env);
                     reported = tick;
@@ -112,7 +109,7 @@ impl Reporter<'_> {
             let before = std::mem::replace(&mut activity, self.recorder.activity());
             let events = source.take_events();
             let is_idle = activity == before && activity.waiting == 0 && events.is_empty();
-            if is_idle && !is_due && self.consoles().values().all(|console| console.has_report) {
+            if is_idle && !is_due && self.consoles.lock().values().all(|console| console.has_report) {
                 continue;
             }
             let ProcessFacts { counters, gauges, process } = source.facts().await;
@@ -150,7 +147,7 @@ impl Reporter<'_> {
     /// One console never waits for another.
     fn send(&self, report: TelemetryReport) {
         let report = Arc::new(report);
-        for console in self.consoles().values_mut() {
+        for console in self.consoles.lock().values_mut() {
             console.has_report = true;
             self.env.spawn("report", deliver(self.env.clone(), console.client.clone(), report.clone()));
         }

@@ -10,10 +10,11 @@ use mooseng_core::env::{
 };
 use mooseng_core::identity::records::Records;
 use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError, Validity};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::WallTime;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -59,7 +60,7 @@ struct PipeState {
 impl TestPipe {
     fn change(&self, change: impl FnOnce(&mut PipeState)) {
         let wakers = {
-            let mut state = self.state.lock().unwrap();
+            let mut state = self.state.lock();
             change(&mut state);
             std::mem::take(&mut state.wakers)
         };
@@ -70,12 +71,12 @@ impl TestPipe {
 impl TestNet {
     /// How many connections were ever made.
     pub(crate) fn connected(&self) -> usize {
-        self.state.lock().unwrap().connected
+        self.state.lock().connected
     }
 
     /// Sets the principals at both ends of later connections.
     pub(crate) fn connect_as(&self, caller: &str, server: &str) {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         (state.caller, state.server) = (Some(claims(caller)), Some(claims(server)));
     }
 
@@ -100,7 +101,7 @@ impl TestNet {
     }
 
     fn dial(&self, address: &Address, caller: Option<Claims>) -> Result<TestConn, NetError> {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let unreachable = || NetError::Unreachable { address: address.clone(), what: "refused".into() };
         let listener = state.listeners.get(address).ok_or_else(unreachable)?;
         let (there, back) = (Arc::new(TestPipe::default()), Arc::new(TestPipe::default()));
@@ -117,7 +118,7 @@ impl TestNet {
     }
 
     fn each_pipe(&self, change: impl Fn(&mut PipeState)) {
-        let pipes = self.state.lock().unwrap().pipes.clone();
+        let pipes = self.state.lock().pipes.clone();
         pipes.iter().for_each(|pipe| pipe.change(&change));
     }
 }
@@ -125,12 +126,12 @@ impl TestNet {
 #[async_trait]
 impl Net for TestNet {
     fn adopt(&self, credential: &Credential) -> Result<(), IdentityError> {
-        self.state.lock().unwrap().caller = Some(Records::new().read(&credential.certificate)?);
+        self.state.lock().caller = Some(Records::new().read(&credential.certificate)?);
         Ok(())
     }
 
     fn identity(&self) -> Option<Claims> {
-        self.state.lock().unwrap().caller.clone().or_else(|| Some(claims("operator/test")))
+        self.state.lock().caller.clone().or_else(|| Some(claims("operator/test")))
     }
 
     async fn connect(&self, address: &Address) -> Result<Box<dyn Conn>, NetError> {
@@ -147,7 +148,7 @@ impl Net for TestNet {
 
     async fn listen(&self, address: &Address) -> Result<Box<dyn Listener>, NetError> {
         let (sender, incoming) = mpsc::unbounded();
-        self.state.lock().unwrap().listeners.insert(address.clone(), sender);
+        self.state.lock().listeners.insert(address.clone(), sender);
         Ok(Box::new(TestListener { address: address.clone(), incoming }))
     }
 }
@@ -197,7 +198,7 @@ impl Drop for TestSender {
 impl FrameSender for TestSender {
     async fn send(&mut self, frame: Frame) -> Result<(), NetError> {
         poll_fn(|context| {
-            let mut pipe = self.0.state.lock().unwrap();
+            let mut pipe = self.0.state.lock();
             match &pipe.broken {
                 Some(error) => Poll::Ready(Err(error.clone())),
                 None if pipe.stalled => {
@@ -237,7 +238,7 @@ impl Drop for TestReceiver {
 impl FrameReceiver for TestReceiver {
     async fn next(&mut self) -> Result<Arrival, NetError> {
         poll_fn(|context| {
-            let mut pipe = self.0.state.lock().unwrap();
+            let mut pipe = self.0.state.lock();
             if let Some(error) = &pipe.broken {
                 return Poll::Ready(Err(error.clone()));
             }

@@ -15,7 +15,8 @@ use mooseng_core::random;
 use std::future::Future;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use mooseng_core::sync::{Mutex, MutexGuard};
+use std::sync::{Arc};
 
 /// The state that survives a process restart.
 pub(crate) struct HostState {
@@ -67,9 +68,6 @@ impl HostState {
         self.run_state.note(&self.name, event);
     }
 
-    fn running(&self) -> MutexGuard<'_, Running> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// One incarnation of a server or client on a host.
@@ -147,13 +145,13 @@ impl Host {
 
     /// Sets the principal of later processes.
     pub fn certify(&self, principal: Principal) {
-        self.0.running().principal = Some(principal);
+        self.0.running.lock().principal = Some(principal);
     }
 
     /// Starts a process on the existing disk contents.
     pub fn start(&self) -> Env {
         let handle = Handle::current();
-        let running = &mut *self.0.running();
+        let running = &mut *self.0.running.lock();
         let is_running = running.process.as_ref().is_some_and(|process| process.is_alive());
         assert!(!is_running, "{} is already running", self.0.name);
         running.incarnations += 1;
@@ -179,17 +177,17 @@ impl Host {
 
     /// Runs `work` on the process that was started last.
     pub fn spawn<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-        let running = self.0.running();
+        let running = self.0.running.lock();
         running.process.as_ref().expect("a process was started").node.spawn(work)
     }
 
     pub fn is_up(&self) -> bool {
-        self.0.running().process.as_ref().is_some_and(|process| process.is_alive())
+        self.0.running.lock().process.as_ref().is_some_and(|process| process.is_alive())
     }
 
     /// Simulates a power failure: kills the process and may lose unsynced writes.
     pub fn kill(&self) {
-        let running = self.0.running();
+        let running = self.0.running.lock();
         if let Some(process) = running.process.as_ref().filter(|process| process.is_alive()) {
             process.kill();
         }

@@ -13,7 +13,8 @@ use std::future::Future;
 use std::hint::black_box;
 use std::ops::Range;
 use std::panic::resume_unwind;
-use std::sync::{Arc, Mutex, PoisonError};
+use mooseng_core::sync::{Mutex};
+use std::sync::{Arc};
 use std::time::Duration;
 
 /// Max trace lines printed for a failed run.
@@ -58,7 +59,7 @@ where
         })
     });
     thread.join().unwrap_or_else(|panic| {
-        for entry in trace.lock().unwrap_or_else(PoisonError::into_inner).last(LINES_MAX) {
+        for entry in trace.lock().last(LINES_MAX) {
             eprintln!("{entry}");
         }
         eprintln!("seed {seed}, {ambient:?}; to reproduce: MOOSENG_MADSIM_SEEDS={seed}..{}", seed + 1);

@@ -12,7 +12,8 @@ use mooseng_core::identity::records::Records;
 use mooseng_core::identity::{CertificateAuthority, Claims, Credential, Principal, Validity};
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::{Instant, WallTime};
-use std::sync::{Arc, Mutex, PoisonError};
+use mooseng_core::sync::{Mutex};
+use std::sync::{Arc};
 use std::time::Duration;
 
 const MILLION: u128 = 1_000_000;
@@ -61,7 +62,7 @@ impl RunState {
     }
 
     pub(crate) fn note(&self, host: &str, event: Event) {
-        self.trace.lock().unwrap_or_else(PoisonError::into_inner).add(self.elapsed(), host, event);
+        self.trace.lock().add(self.elapsed(), host, event);
     }
 
     pub(crate) fn clock_of(&self, host: u64) -> HostClock {
@@ -135,7 +136,7 @@ impl MadWorld {
 
     /// Adds a stopped host with an empty disk.
     pub fn host(&self, name: &str) -> Host {
-        let mut hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hosts = self.hosts.lock();
         let host = Host::new(self.run_state.clone(), hosts.len() as u64 + 1, name);
         hosts.push(host.clone());
         host
@@ -181,7 +182,7 @@ impl MadWorld {
     }
 
     pub fn trace<T>(&self, inspect: impl FnOnce(&Trace) -> T) -> T {
-        inspect(&self.run_state.trace.lock().unwrap_or_else(PoisonError::into_inner))
+        inspect(&self.run_state.trace.lock())
     }
 }
 

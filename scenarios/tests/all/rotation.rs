@@ -4,13 +4,14 @@ use crate::testbed::{Testbed, name, node};
 use mooseng_core::env::{Address, async_trait};
 use mooseng_core::identity::{MasterKey, Principal};
 use mooseng_core::key::KeyName;
+use mooseng_core::sync::Mutex;
 use mooseng_meta_server::{CertificateConfig, Founding, MasterKeyFile};
 use mooseng_meta_state::StateConfig;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::hosts::{AuthorityRecord, HostCommand, NewHost, RotationStage};
 use mooseng_meta_state::keys::{KeyCommand, SealedKey};
 use mooseng_storage::JournalConfig;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 const NEW_KEY: [u8; 32] = [7; 32];
@@ -21,11 +22,11 @@ struct KeyFile(Mutex<[u8; 32]>);
 #[async_trait]
 impl MasterKeyFile for KeyFile {
     async fn contains(&self, key: MasterKey) -> bool {
-        *self.0.lock().expect("no panic") == key.0
+        *self.0.lock() == key.0
     }
 
     async fn save(&self, key: MasterKey, _forget: bool) -> Result<(), String> {
-        *self.0.lock().expect("no panic") = key.0;
+        *self.0.lock() = key.0;
         Ok(())
     }
 }
@@ -75,7 +76,7 @@ fn a_leader_with_the_old_master_key_stores_the_new_one_before_the_last_step() {
         config.master_key_file = Some(file);
     });
     testbed.wait(10);
-    assert_eq!(*stored.0.lock().expect("no panic"), NEW_KEY);
+    assert_eq!(*stored.0.lock(), NEW_KEY);
 }
 
 #[test]

@@ -27,7 +27,7 @@ fn exactly_the_seeds_that_do_not_reach_a_bug_are_skipped() {
     };
     assert_eq!(search("planted-nowhere").skipped, 0, "no seed is known yet");
     assert_eq!(search("planted-nowhere").skipped, SEEDS);
-    let known: Vec<_> = places.lock().unwrap().values().cloned().collect();
+    let known: Vec<_> = places.lock().values().cloned().collect();
     let seeds_with = |name: &&str| known.iter().filter(|reached| reached.contains(name)).count();
     let rarest = known.iter().flatten().copied().min_by_key(seeds_with).unwrap();
     let mut unreached = 0;

@@ -9,6 +9,7 @@ use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::plant::with_bug;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_meta_raft::handle::{GroupView, Input};
 use mooseng_meta_server::{self as server, FirstVoter, FormatConfig, MetaServerConfig, Tap};
 use mooseng_meta_service::FileServiceHandle;
@@ -20,7 +21,7 @@ use mooseng_sim_machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEven
 use mooseng_storage::Identity;
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 const SERVERS_MAX: u64 = 8;
@@ -114,16 +115,16 @@ impl Testbed {
         let mut testbed = Self { sim, seen: seen.clone() };
         testbed.sim.on_event(Box::new(move |next, _| {
             if let (SimEvent::Logic(Event::Fenced { .. }), Some(node)) = (&next.event, next.node) {
-                seen.lock().expect("no panic").fenced.push(u64::from(node.0) + 1);
+                seen.lock().fenced.push(u64::from(node.0) + 1);
             }
             if let (SimEvent::Logic(Event::Elected { group, .. }), Some(node)) = (&next.event, next.node) {
-                seen.lock().expect("no panic").leaders.insert(group.0, u64::from(node.0) + 1);
+                seen.lock().leaders.insert(group.0, u64::from(node.0) + 1);
             }
             if let SimEvent::Logic(Event::SnapshotTaken { .. }) = &next.event {
-                seen.lock().expect("no panic").snapshots_taken += 1;
+                seen.lock().snapshots_taken += 1;
             }
             if let SimEvent::Logic(Event::Info(line) | Event::Note(line)) = &next.event {
-                seen.lock().expect("no panic").notes.push(line.clone());
+                seen.lock().notes.push(line.clone());
             }
         }));
         for server in 1..=voters {
@@ -154,7 +155,7 @@ impl Testbed {
     }
 
     pub(crate) fn seen(&self) -> MutexGuard<'_, Observations> {
-        self.seen.lock().expect("no panic")
+        self.seen.lock()
     }
 
     pub(crate) fn start(&mut self, server: u64) {
@@ -165,9 +166,9 @@ impl Testbed {
         let (mut config, seen) = (config(server), self.seen.clone());
         config.tap = Tap::new(move |group, handle, _| {
             if group == GroupId::ROOT {
-                seen.lock().expect("no panic").handles.insert(server, handle);
+                seen.lock().handles.insert(server, handle);
             } else {
-                seen.lock().expect("no panic").other_handles.insert((server, group.0), handle);
+                seen.lock().other_handles.insert((server, group.0), handle);
             }
         });
         adjust(&mut config);

@@ -5,11 +5,12 @@ use mooseng_chunk::{ChunkServerConfig, run};
 use mooseng_core::env::{Address, Body, Env};
 use mooseng_core::event::Event;
 use mooseng_core::identity::Principal;
+use mooseng_core::sync::Mutex;
 use mooseng_net::proto::cluster::*;
 use mooseng_net::rpc::{self, Call, Code, Status};
 use mooseng_sim_machine::{Fault, MachineConfig, NanosRange, NodeConfig, NodeId, Sim, SimEvent, Spot};
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 fn metadata(server: u64) -> Address {
@@ -35,7 +36,7 @@ struct FakeMeta {
 
 impl FakeMeta {
     fn if_leader<T>(&self, reply: impl FnOnce(&mut MetaState) -> T) -> Result<T, Status> {
-        let mut meta = self.meta.lock().unwrap();
+        let mut meta = self.meta.lock();
         if meta.leader != self.id {
             return Err(Status::not_leader(Some(metadata(meta.leader))));
         }
@@ -142,12 +143,12 @@ impl Story {
     /// Runs for `seconds` and returns the requests received in that time.
     fn after(&mut self, seconds: u64) -> MetaState {
         {
-            let mut meta = self.meta.lock().unwrap();
+            let mut meta = self.meta.lock();
             meta.registrations.clear();
             meta.heartbeats.clear();
         }
         self.sim.run_for(Duration::from_secs(seconds));
-        let meta = self.meta.lock().unwrap();
+        let meta = self.meta.lock();
         MetaState { registrations: meta.registrations.clone(), heartbeats: meta.heartbeats.clone(), ..*meta }
     }
 
@@ -175,14 +176,14 @@ impl Story {
         let recorded = stalls.clone();
         self.sim.on_event(Box::new(move |next, _| {
             if let SimEvent::Logic(Event::DiskStalled { is_stalled }) = &next.event {
-                recorded.lock().unwrap().push(*is_stalled);
+                recorded.lock().push(*is_stalled);
             }
         }));
         stalls
     }
 
     fn change(&self, change: impl FnOnce(&mut MetaState)) {
-        change(&mut self.meta.lock().unwrap());
+        change(&mut self.meta.lock());
     }
 }
 
@@ -196,7 +197,7 @@ async fn serve_fake(env: Env, fake: FakeMeta) {
 #[test]
 fn registers_and_sends_heartbeats_at_the_requested_interval() {
     let mut story = Story::new(1);
-    let first = story.meta.lock().unwrap().registrations.clone();
+    let first = story.meta.lock().registrations.clone();
     let [first] = &first[..] else { panic!("it registers once: {first:?}") };
     assert_eq!((first.server, &*first.address, &*first.rack), (1, address(1).as_str(), "a"));
     assert!(first.free > 0 && first.free <= first.total, "{first:?}");
@@ -263,11 +264,11 @@ fn a_stalled_disk_is_reported_once_and_the_server_returns() {
     let stalls = story.record_stalls();
     story.sim.apply(&Fault::DiskStall { node: name(1), for_ms: 30_000 }).unwrap();
     story.after(9);
-    assert!(stalls.lock().unwrap().is_empty());
+    assert!(stalls.lock().is_empty());
     assert!(story.after(7).heartbeats.is_empty());
-    assert_eq!(*stalls.lock().unwrap(), [true]);
+    assert_eq!(*stalls.lock(), [true]);
     assert!(!story.after(15).heartbeats.is_empty());
-    assert_eq!(*stalls.lock().unwrap(), [true, false]);
+    assert_eq!(*stalls.lock(), [true, false]);
 }
 
 /// Whether heartbeats stop while the sync of a part hangs, although the disk still reports its free space.
@@ -291,7 +292,7 @@ fn a_slow_and_busy_disk_is_not_stalled() {
     let mut story = Story::with_slow_syncs(8);
     let stalls = story.record_stalls();
     (1..=8).for_each(|number| story.try_put(number, 1_500));
-    assert!(stalls.lock().unwrap().is_empty());
+    assert!(stalls.lock().is_empty());
 }
 
 /// The pause begins while the check waits for the disk, and ends 2 s before the disk answers.
@@ -303,5 +304,5 @@ fn a_pause_does_not_count_toward_a_stall() {
     story.after(6);
     story.sim.apply(&Fault::Pause { node: name(1), for_ms: Some(20_000) }).unwrap();
     story.after(30);
-    assert!(stalls.lock().unwrap().is_empty());
+    assert!(stalls.lock().is_empty());
 }

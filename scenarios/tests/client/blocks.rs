@@ -16,7 +16,8 @@ use mooseng_core::env::{Env, sleep};
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{ClusterId, PartId};
 use mooseng_core::key::{SliceSecret, WRAPPED_KEY_BYTES, WrappedKey};
-use std::sync::{Arc, Mutex};
+use mooseng_core::sync::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 
 const BLOCK: usize = 64 << 10;
@@ -161,7 +162,7 @@ fn a_new_mount_seals_its_first_write_and_its_cache_keeps_no_forged_block() {
     let mut world = ChunkWorld::new(6, 1);
     let env = world.sim.env(world.client);
     let metadata = Arc::<Mutex<MetaState>>::default();
-    metadata.lock().unwrap().files.entry(inode(1)).or_default();
+    metadata.lock().files.entry(inode(1)).or_default();
     let meta = Arc::new(FakeMeta::new(env.clone(), metadata, world.servers.clone()));
     let source = LateTable(env.clone(), world.server_source.clone());
     let server = world.servers[&1].clone();

@@ -8,12 +8,13 @@ use mooseng_core::checksum;
 use mooseng_core::env::{Address, Body, Env};
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::identity::Principal;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_net::proto::chunk::*;
 use mooseng_net::rpc::{Admission, Call, ServerConfig, Status, serve};
 use mooseng_sim_machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim};
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A server's parts, injected faults and counters.
@@ -39,7 +40,7 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) fn state(&self) -> MutexGuard<'_, ServerState> {
-        self.state.lock().unwrap()
+        self.state.lock()
     }
 
     /// Flips a bit of a part.

@@ -45,7 +45,7 @@ fn synchronous_writes_share_commits() {
             let writes = offsets().map(|offset| async move {
                 file.write(offset, &[7; 4_096]).await.unwrap();
                 file.fsync().await.unwrap();
-                let metadata = metadata.lock().unwrap();
+                let metadata = metadata.lock();
                 assert!(metadata.files[&file.inode()].extents.iter().any(|extent| extent.offset == offset));
             });
             join_all(writes).await;

@@ -12,9 +12,10 @@ use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::{IdKind, InodeId, PartId, ServerId, Slot};
 use mooseng_core::namespace::{Caller, Refusal};
 use mooseng_core::random::{Rng, stream};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_sim_machine::{Fault, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) type TestFile = OpenFile;
@@ -36,7 +37,7 @@ pub(crate) struct Mount {
 
 impl Mount {
     pub(crate) fn meta(&self) -> MutexGuard<'_, MetaState> {
-        self.metadata.lock().unwrap()
+        self.metadata.lock()
     }
 
     /// Reads the attributes and then opens the file, as a mount does.
@@ -365,15 +366,15 @@ fn writers_block_at_the_dirty_data_limits() {
             let block = random_bytes(&mut env.rng("block", writer as u64), 50_000);
             for step in 0..60 {
                 file.write(step * 50_000, &block).await.unwrap();
-                accepted.lock().unwrap()[writer] += block.len();
+                accepted.lock()[writer] += block.len();
             }
             file.flush().await.unwrap();
             assert_eq!(file.read(2_950_000, 1 << 20).await.unwrap(), block);
-            accepted.lock().unwrap()[writer] = usize::MAX;
+            accepted.lock()[writer] = usize::MAX;
         });
     }
     cluster.world.sim.run_for(Duration::from_millis(500));
-    let buffered = *accepted.lock().unwrap();
+    let buffered = *accepted.lock();
     assert!(
         buffered.iter().all(|buffered| *buffered <= file_max) && buffered.iter().sum::<usize>() <= all_max,
         "{buffered:?}"
@@ -381,7 +382,7 @@ fn writers_block_at_the_dirty_data_limits() {
     assert!(buffered.iter().sum::<usize>() > all_max / 2, "{buffered:?}: the buffer is underused");
     cluster.world.servers.values().for_each(|server| server.state().puts_left = None);
     cluster.world.sim.run_for(Duration::from_secs(60));
-    assert_eq!(*accepted.lock().unwrap(), [usize::MAX; 4]);
+    assert_eq!(*accepted.lock(), [usize::MAX; 4]);
 }
 
 /// Repair moves a part and garbage collection deletes the old copy. A reader with a stale map still finds it.

@@ -10,6 +10,7 @@ use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId, Slot};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::{Answer, Attr, Caller, FileKind, Name, Op, Query, Refusal};
 use mooseng_core::slot_table::{Ownership, SlotTable};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::{Instant, WallTime};
 use mooseng_net::convert;
 use mooseng_net::proto::metadata::hold_request::What;
@@ -18,7 +19,7 @@ use mooseng_net::rpc::{self, Call, Code, Status};
 use mooseng_net::slot_map::{SlotMap, wrong_group};
 use mooseng_sim_machine::{MachineConfig, Sim};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 const OTHER: GroupId = GroupId(2);
@@ -80,14 +81,10 @@ struct Fake {
 }
 
 impl Fake {
-    fn world(&self) -> MutexGuard<'_, World> {
-        self.world.lock().unwrap()
-    }
-
     /// Checks that the request is for this group, and returns the lease epoch.
     fn epoch(&self, named: u64) -> u64 {
         assert_eq!(convert::group(named), self.group);
-        1 + if self.group == OTHER { self.world().failovers } else { 0 }
+        1 + if self.group == OTHER { self.world.lock().failovers } else { 0 }
     }
 }
 
@@ -95,7 +92,7 @@ impl CacheListener for Fake {
     fn before_change(&self, _: &[InodeId]) {}
 
     fn invalidate(&self, dropped: Invalidation) -> BoxFuture<'static, ()> {
-        self.world().invalidations.push(dropped);
+        self.world.lock().invalidations.push(dropped);
         async {}.boxed()
     }
 }
@@ -106,13 +103,13 @@ fn unsupported<T>() -> Result<T, Status> {
 
 impl Metadata for Fake {
     async fn open_session(&self, _: Call, _: OpenSessionRequest) -> Result<OpenSessionReply, Status> {
-        let slot_map = self.world().map.newer_than(0);
+        let slot_map = self.world.lock().map.newer_than(0);
         Ok(OpenSessionReply { session: 1, lifetime_ms: 600_000, slot_map, ..Default::default() })
     }
 
     async fn query(&self, _: Call, request: QueryRequest) -> Result<QueryReply, Status> {
         let (query, lease_epoch) = (Query::try_from(request.query.unwrap())?, self.epoch(request.group));
-        let mut world = self.world();
+        let mut world = self.world.lock();
         let owner = world.map.slots.line(query.slot());
         if owner.group != self.group {
             return Err(wrong_group(query.slot(), owner));
@@ -133,7 +130,7 @@ impl Metadata for Fake {
     /// Links a file of the second group, which first recalls its lease.
     async fn mutate(&self, _: Call, request: MutateRequest) -> Result<MutateReply, Status> {
         assert_eq!((self.group, request.dropped), (GroupId::ROOT, vec![InodeId::ROOT.raw()]));
-        let mut world = self.world();
+        let mut world = self.world.lock();
         world.recalls.0 = 1;
         if world.recalls.1 == 0 {
             return Err(Status::overloaded("a lease is being recalled"));
@@ -146,7 +143,7 @@ impl Metadata for Fake {
     async fn recalls(&self, _: Call, request: RecallsRequest) -> Result<RecallsReply, Status> {
         let has_offer = !request.unused.is_empty();
         if self.group == OTHER {
-            self.world().polls.push((self.env.clock().now(), has_offer));
+            self.world.lock().polls.push((self.env.clock().now(), has_offer));
         }
         if !has_offer {
             sleep(&self.env, SECOND / 20).await;
@@ -154,7 +151,7 @@ impl Metadata for Fake {
         let mut reply =
             RecallsReply { epoch: self.epoch(request.group), lease_ms: 5_000, ..Default::default() };
         if self.group == OTHER {
-            let mut world = self.world();
+            let mut world = self.world.lock();
             (reply.number, world.recalls.1) = (world.recalls.0, request.acknowledged);
             reply.inodes.extend((reply.number > request.acknowledged).then_some(file(7).raw()));
         }
@@ -163,7 +160,7 @@ impl Metadata for Fake {
 
     async fn hold(&self, _: Call, request: HoldRequest) -> Result<HoldReply, Status> {
         self.epoch(request.group);
-        let (mut world, mut outcome) = (self.world(), Ok(Answer::Done));
+        let (mut world, mut outcome) = (self.world.lock(), Ok(Answer::Done));
         let open = world.open.entry(self.group).or_default();
         match request.what.unwrap() {
             What::Open(HoldOpen { inode, .. }) => {
@@ -222,7 +219,7 @@ fn run<F: Future<Output = ()> + Send + 'static>(story: impl FnOnce(Mount, Fake) 
         assert_eq!(look_up(&mount, &fake).await.1, [1, 2, 1, 2], "the first inode was gone");
         look_up(&mount, &fake).await;
         assert_eq!(look_up(&mount, &fake).await, (0, vec![]));
-        fake.world().invalidations.clear();
+        fake.world.lock().invalidations.clear();
         story(mount, fake).await;
     };
     sim.run(node, 60 * SECOND, work).expect("the story ends");
@@ -233,16 +230,16 @@ async fn look_up(mount: &Mount, fake: &Fake) -> (u64, Vec<u64>) {
     let found = mount.lookup(&Caller::ROOT, InodeId::ROOT, Name::new("f").unwrap()).await.unwrap();
     assert_eq!(found.inode, file(7));
     sleep(&fake.env, SECOND).await;
-    (found.version, fake.world().reads.drain(..).map(|group| group.0).collect())
+    (found.version, fake.world.lock().reads.drain(..).map(|group| group.0).collect())
 }
 
 #[test]
 fn a_failover_drops_only_its_own_groups_share_of_the_caches() {
     run(|mount, fake| async move {
-        fake.world().failovers += 1;
+        fake.world.lock().failovers += 1;
         sleep(&fake.env, SECOND).await;
         assert_eq!(look_up(&mount, &fake).await, (0, vec![2]));
-        let covers = |inode| fake.world().invalidations.iter().any(|dropped| dropped.covers(inode));
+        let covers = |inode| fake.world.lock().invalidations.iter().any(|dropped| dropped.covers(inode));
         assert_eq!([file(7), InodeId::ROOT].map(covers), [true, false]);
     });
 }
@@ -260,11 +257,11 @@ fn a_lease_of_another_group_is_returned_while_the_change_waits_for_it() {
 #[test]
 fn the_next_poll_follows_an_offer_without_a_pause() {
     run(|mount, fake| async move {
-        fake.world().polls.clear();
+        fake.world.lock().polls.clear();
         let hold = mount.hold_inode(file(8)).await.unwrap();
         mount.release_inode(hold).await;
         sleep(&fake.env, SECOND).await;
-        let polls = fake.world().polls.clone();
+        let polls = fake.world.lock().polls.clone();
         let offer = polls.iter().position(|(_, has_offer)| *has_offer).expect("the closed file is offered");
         let pause = polls[offer + 1].0.since(polls[offer].0);
         assert!(pause < Duration::from_millis(10), "{pause:?}");
@@ -276,10 +273,10 @@ fn requests_and_open_files_follow_a_slot_to_its_new_owner() {
     run(|mount, fake| async move {
         let mode = AccessMode { read: true, write: true, ..AccessMode::default() };
         let handle = mount.open_file(&Caller::ROOT, file(7), mode).await.unwrap().handle;
-        let open = |group| fake.world().open.get(&group).map_or(0, Vec::len);
+        let open = |group| fake.world.lock().open.get(&group).map_or(0, Vec::len);
         assert_eq!([GroupId::ROOT, OTHER].map(open), [0, 1]);
-        fake.world().map.slots.update(file(7).slot(), Ownership { group: GroupId::ROOT, epoch: 2 });
-        fake.world().recalls.0 = 1;
+        fake.world.lock().map.slots.update(file(7).slot(), Ownership { group: GroupId::ROOT, epoch: 2 });
+        fake.world.lock().recalls.0 = 1;
         sleep(&fake.env, SECOND).await;
         assert_eq!((look_up(&mount, &fake).await.1, open(GroupId::ROOT)), (vec![1], 1));
         mount.release(handle).await.unwrap();

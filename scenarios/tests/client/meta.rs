@@ -8,9 +8,10 @@ use mooseng_core::extent::{FileExtent, NewSlice, SliceInfo};
 use mooseng_core::id::{InodeId, PartId, SliceId};
 use mooseng_core::namespace::{Answer, Attr, AttrChange, Caller, CommitTerms, FileKind, Op, Query, Refusal};
 use mooseng_core::random::Rng;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Default)]
@@ -58,8 +59,7 @@ impl FakeMeta {
     }
 
     async fn delay(&self) {
-        let wait =
-            self.env.rng("far away", u64::from(self.metadata.lock().unwrap().commits)).between(100, 2_000);
+        let wait = self.env.rng("far away", u64::from(self.metadata.lock().commits)).between(100, 2_000);
         sleep(&self.env, Duration::from_micros(wait)).await;
     }
 
@@ -104,7 +104,7 @@ impl FileService for FakeMeta {
     fn change<'a>(&'a self, _: &'a Caller, op: &'a Op) -> PendingAnswer<'a> {
         Box::pin(async move {
             self.delay().await;
-            self.apply(&mut self.metadata.lock().unwrap(), op.clone())
+            self.apply(&mut self.metadata.lock(), op.clone())
         })
     }
 
@@ -112,7 +112,7 @@ impl FileService for FakeMeta {
         let &Query::Map { inode, offset, length } = query else { panic!("open files do not ask {query:?}") };
         Box::pin(async move {
             let (map, wait) = {
-                let mut metadata = self.metadata.lock().unwrap();
+                let mut metadata = self.metadata.lock();
                 (metadata.map(inode, offset, length), u64::from(metadata.map_queries))
             };
             // Delay the reply, so that the map may be stale on arrival.
@@ -122,7 +122,7 @@ impl FileService for FakeMeta {
     }
 
     fn delegation(&self, _: InodeId) -> Option<Delegation> {
-        let metadata = self.metadata.lock().unwrap();
+        let metadata = self.metadata.lock();
         (!metadata.shared).then_some(Delegation::CloseToOpen(metadata.sessions_lost))
     }
 }

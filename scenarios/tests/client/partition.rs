@@ -10,8 +10,9 @@ use mooseng_core::env::timeout;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Name, Op, RenameMode};
 use mooseng_core::plant;
+use mooseng_core::sync::Mutex;
 use mooseng_sim_machine::{Fault, MachineConfig, Sim};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 async fn mkdir(host: &Host, parent: InodeId, name: String) -> Result<InodeId, FsError> {
@@ -47,13 +48,13 @@ where
     let shared = result.clone();
     world.spawn(0, |host| async move {
         let returned = call(host).await;
-        *shared.lock().unwrap() = Some(returned);
+        *shared.lock() = Some(returned);
     });
     world.sim.run_for(delay);
     world.sim.apply(&Fault::Isolate { node: "mount-0".into(), for_ms: Some(120_000) }).unwrap();
     meanwhile(world);
     world.sim.run_for(Duration::from_secs(140));
-    result.lock().unwrap().take().expect("the call returns after the partition heals")
+    result.lock().take().expect("the call returns after the partition heals")
 }
 
 /// The partition starts before, while and after a change is applied.
@@ -339,7 +340,7 @@ impl CacheListener for Kernel {
     fn before_change(&self, _: &[InodeId]) {}
 
     fn invalidate(&self, invalidation: Invalidation) -> BoxFuture<'static, ()> {
-        self.0.lock().unwrap().push(invalidation);
+        self.0.lock().push(invalidation);
         async {}.boxed()
     }
 }
@@ -349,11 +350,11 @@ struct CachedSize(Mutex<Option<u64>>);
 
 impl CacheListener for CachedSize {
     fn before_change(&self, inodes: &[InodeId]) {
-        self.0.lock().unwrap().take_if(|_| !inodes.is_empty());
+        self.0.lock().take_if(|_| !inodes.is_empty());
     }
 
     fn invalidate(&self, _: Invalidation) -> BoxFuture<'static, ()> {
-        *self.0.lock().unwrap() = None;
+        *self.0.lock() = None;
         async {}.boxed()
     }
 }
@@ -369,7 +370,7 @@ fn the_kernel_forgets_the_size_of_dropped_data() {
         let kernel = Arc::new(CachedSize(Mutex::new(Some(100_000))));
         mount.cache().unwrap().set_listener(kernel.clone());
         assert_eq!(mount.flush_all(hosts[0].pause(60_000)).await.len(), 1);
-        assert!(kernel.0.lock().unwrap().is_none());
+        assert!(kernel.0.lock().is_none());
     });
 }
 
@@ -380,7 +381,7 @@ fn the_kernel_drops_its_pages_within_a_lease() {
         let kernel = Arc::new(Kernel::default());
         host.mount.cache().unwrap().set_listener(kernel.clone());
         host.pause(5_000).await;
-        kernel.0.lock().unwrap().contains(&Invalidation::Everything)
+        kernel.0.lock().contains(&Invalidation::Everything)
     };
     world.sim.run_for(Duration::from_secs(1));
     assert!(across_partition(&mut world, Duration::ZERO, watch, |_| {}));

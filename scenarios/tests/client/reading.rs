@@ -88,7 +88,7 @@ fn a_long_map_shows_one_version_of_a_busy_file() {
         let (metadata, env) = (cluster.metadata.clone(), cluster.env());
         cluster.world.sim.spawn(cluster.world.client, "writer", async move {
             for page in (1..PAGES - 1).cycle() {
-                metadata.lock().unwrap().files.entry(inode(1)).and_modify(|file| {
+                metadata.lock().files.entry(inode(1)).and_modify(|file| {
                     let slice = file.extents[if overwrites { page } else { 0 }].slice;
                     (file.extents[0].slice, file.extents[PAGES - 1].slice) = (slice, slice);
                     file.version += 1;

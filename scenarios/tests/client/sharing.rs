@@ -8,10 +8,11 @@ use mooseng_client::cache::{CacheListener, Invalidation};
 use mooseng_client::mount::{AccessMode, FsError, HandleId, NewFile};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AttrChange, Caller, Limit, Name, Op, QuotaLimits, Refusal};
+use mooseng_core::sync::Mutex;
 use mooseng_sim_machine::Fault;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -137,7 +138,7 @@ impl CacheListener for Mapping {
     fn before_change(&self, _: &[InodeId]) {}
 
     fn invalidate(&self, _: Invalidation) -> BoxFuture<'static, ()> {
-        let dirty = self.host.upgrade().zip(self.dirty.lock().unwrap().take());
+        let dirty = self.host.upgrade().zip(self.dirty.lock().take());
         async move {
             if let Some((host, file)) = dirty {
                 write_number(&host, file, 0, 7).await;

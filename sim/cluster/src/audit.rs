@@ -10,6 +10,7 @@ use caches::CacheAudit;
 use journals::JournalAudit;
 use members::MemberAudit;
 use mooseng_core::id::{GroupId, PartId};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_meta_raft::Members;
 use mooseng_meta_state::{State, loan_defects};
@@ -17,7 +18,6 @@ use mooseng_sim_machine::lock;
 use mooseng_sim_oracle::{Promise, Violation};
 use mooseng_sim_plan::NodeName;
 use mooseng_storage::JournalChange;
-use std::sync::{Mutex, MutexGuard};
 
 /// An audit's name, and the guarantee that it protects.
 #[derive(Clone, Copy)]

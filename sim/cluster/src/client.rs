@@ -15,13 +15,14 @@ use mooseng_client::{ClientError, Hold, Session, SessionConfig};
 use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::id::{InodeId, SessionId, SliceId};
 use mooseng_core::namespace::{Caller, Op};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_sim_machine::{Simulated, lock};
 use mooseng_sim_oracle::Fact;
 use mooseng_sim_oracle::upgrades::UpgradeFact;
 use mooseng_sim_plan::{Action, Plan, Step, StepPath};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// State shared by all incarnations of a client. After a crash, it continues with its next step.
@@ -103,7 +104,7 @@ impl Client {
         self.data.as_ref().map(|data| data.with_versions(versions(env.wire_version())))
     }
 
-    fn progress(&self) -> std::sync::MutexGuard<'_, ClientProgress> {
+    fn progress(&self) -> mooseng_core::sync::MutexGuard<'_, ClientProgress> {
         lock(&self.progress)
     }
 

@@ -15,6 +15,7 @@ use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{InodeId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::{Caller, Op, Query};
+use mooseng_core::sync::Mutex;
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_net::rpc::hello::Versions;
@@ -22,8 +23,8 @@ use mooseng_sim_machine::lock;
 use mooseng_sim_oracle::history::CallInput;
 use mooseng_sim_plan::Plan;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// State shared by all workers of a run.

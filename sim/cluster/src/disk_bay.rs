@@ -5,9 +5,10 @@ use futures::channel::oneshot;
 use futures::future::Shared;
 use mooseng_chunk::{AttachedDisk, DiskSource};
 use mooseng_core::env::{Env, async_trait};
+use mooseng_core::sync::Mutex;
 use mooseng_sim_machine::{Simulated, lock};
 use mooseng_storage::StoreConfig;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// The disk is present while [`DiskBay::run`] runs on its node. Clones share it.
 #[derive(Clone)]

@@ -12,6 +12,7 @@ use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Query, Refusal};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_net::rpc::ChannelConfig;
 use mooseng_net::rpc::hello::Versions;
 use mooseng_sim_machine::lock;
@@ -20,7 +21,7 @@ use mooseng_sim_oracle::Fact;
 use mooseng_sim_plan::tiers::assumed_redundancy;
 use mooseng_sim_plan::{Action, FaultBudget, Plan};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A client's data path configuration.

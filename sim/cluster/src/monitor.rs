@@ -6,6 +6,7 @@ use super::schedule::{Due, FaultSchedule, Roles};
 use crate::trace::{Line, LineKind};
 use mooseng_core::event::Event;
 use mooseng_core::id::GroupId;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_sim_machine::{Control, Fault, MachineEvent, NodeId, SimEvent, TimedEvent, lock};
 use mooseng_sim_oracle::history::{Committed, RequestId};
@@ -14,7 +15,7 @@ use mooseng_sim_oracle::{Down, Fact};
 use mooseng_sim_plan::{Harm, Milestone, NodeName, Plan, harm};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) struct Monitor {

@@ -7,6 +7,7 @@ use mooseng_client::{Answered, ClientError};
 use mooseng_core::id::{GroupId, InodeId, ServerId, SessionId};
 use mooseng_core::key::KeyVersion;
 use mooseng_core::namespace::{Caller, FileLock, Refusal};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_meta_state::State;
 use mooseng_net::rpc::Load;
@@ -19,8 +20,8 @@ use mooseng_sim_oracle::queues::QueueOracles;
 use mooseng_sim_oracle::{Fact, Judge, Promise, Violation};
 use mooseng_sim_plan::NodeName;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 
 pub(super) struct RunRecord {
     control: Control,

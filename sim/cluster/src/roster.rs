@@ -2,11 +2,12 @@
 
 use mooseng_core::env::Address;
 use mooseng_core::id::ServerId;
+use mooseng_core::sync::Mutex;
 use mooseng_sim_machine::lock;
 use mooseng_sim_plan::NodeName;
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 #[derive(Clone, Default)]
 pub(super) struct Roster(Arc<Mutex<BTreeMap<NodeName, Server>>>);

@@ -16,6 +16,7 @@ use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{Attr, Name};
+use mooseng_core::sync::Mutex;
 use mooseng_core::visits;
 use mooseng_meta_maintenance::group_balance::BalanceConfig;
 use mooseng_meta_maintenance::repair::RepairHook;
@@ -39,7 +40,7 @@ use mooseng_sim_plan::{Disaster, NodeName, NodeRole, Plan, WIRE_VERSION};
 use mooseng_storage::{JournalConfig, JournalHook, SnapshotReader, snapshot};
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) const GROUP: GroupId = GroupId::ROOT;

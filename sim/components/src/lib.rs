@@ -17,6 +17,7 @@ mod volumes;
 
 use mooseng_core::event::Event;
 use mooseng_core::random::{self, Rng};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_sim_cluster::run::{Report, RunOptions, RunTrace, shortened, under_each_schedule};
 use mooseng_sim_cluster::trace::{Line, LineKind, TraceRecorder};
@@ -26,7 +27,7 @@ use mooseng_sim_oracle::{Promise, Violation};
 use mooseng_sim_plan::{NodeName, Plan, WIRE_VERSION};
 use rand_chacha::ChaCha8Rng;
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The scenario of a component. Its oracle has the same name.

@@ -4,12 +4,13 @@ use crate::{Simulated, lock};
 use bytes::Bytes;
 use mooseng_core::env::{Bucket, BucketError, Env, ObjectPage, ObjectRange, Progress, async_trait, sleep};
 use mooseng_core::random::{self, Rng};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 const LATENCY_MS_MAX: u64 = 30;

@@ -11,11 +11,12 @@ use mooseng_core::env::{Authority, Clock, Disk, Job, JobOutput, Machine, Net, as
 use mooseng_core::event::Event;
 use mooseng_core::identity::records::Keyring;
 use mooseng_core::random;
+use mooseng_core::sync::MutexGuard;
 use mooseng_core::time::{Instant, WallTime};
 use rand_chacha::ChaCha8Rng;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 #[derive(Clone)]

@@ -59,9 +59,9 @@ pub use trace::TraceLine;
 pub use trigger::{OperationCounts, OperationKind, Timing, Trigger};
 pub use work::Work;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use mooseng_core::sync::{Mutex, MutexGuard};
 
 /// Locks a mutex and ignores poisoning: after a panic, the state is still needed to see how far the run got.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

@@ -18,12 +18,13 @@ use crate::lock;
 use futures::FutureExt;
 use mooseng_core::env::{Env, Machine};
 use mooseng_core::random::Rng;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, visits};
 use std::future::Future;
 use std::ops::Deref;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Waker};
 use std::time::Duration;
 

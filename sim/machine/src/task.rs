@@ -5,8 +5,9 @@ use super::slab::SlabKey;
 use super::world::Spawned;
 use crate::lock;
 use futures::future::BoxFuture;
+use mooseng_core::sync::{Mutex, MutexGuard};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Wake, Waker};
 
 /// The run queue.

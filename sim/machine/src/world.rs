@@ -23,10 +23,11 @@ use mooseng_core::event::Event;
 use mooseng_core::identity::records::{Keyring, Records};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::random::Rng;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
 
 /// A spawned task that the executor has not added yet.

@@ -5,11 +5,12 @@
 
 use crate::{Down, Fact, Observation, Oracle, Promise, Violation, seconds};
 use mooseng_core::event::Event;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_sim_machine::lock;
 use mooseng_sim_plan::NodeName;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long the group must have been free of faults for a failure to count as the only one.

@@ -10,10 +10,11 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::env::File;
 use mooseng_core::plant;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 pub(super) type Outcome = Result<Position, StorageError>;
@@ -153,10 +154,6 @@ impl JournalShared {
     }
 
     /// Ignores poisoning: no update under the lock can be left half done by a panic.
-    fn lock(&self) -> MutexGuard<'_, SharedJournalState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Queues a request at once. The future resolves when it is durable.
     pub(super) fn submit(&self, request: JournalRequest) -> impl Future<Output = Outcome> + Send + use<> {
         let queued = self.push(request);
@@ -172,7 +169,7 @@ impl JournalShared {
             return Err(StorageError::TooLarge { bytes, bytes_max: self.append_bytes_max });
         }
         let (done, receiver) = oneshot::channel();
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let Some(why) = &inner.stopped {
             return Err(stopped(why));
         }
@@ -184,7 +181,7 @@ impl JournalShared {
 
     pub(super) async fn wait_for_capacity(self: Arc<Self>) {
         poll_fn(|context| {
-            let mut inner = self.lock();
+            let mut inner = self.inner.lock();
             if inner.queue_bytes < self.queue_bytes_max || inner.stopped.is_some() {
                 return Poll::Ready(());
             }
@@ -195,7 +192,7 @@ impl JournalShared {
     }
 
     pub(super) fn release(&self, stream: StreamId, below: Position) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let below = below.min(inner.log.end);
         inner.log.pins.release(stream, below);
         let active = inner.log.active;
@@ -207,35 +204,35 @@ impl JournalShared {
     }
 
     pub(super) fn pinned_bytes(&self, stream: StreamId) -> u64 {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         inner.log.pins.pinned_bytes(stream, inner.log.end)
     }
 
     /// The segments that recovery needs, and the end of the synced batches.
     pub(super) fn written(&self) -> (RangeInclusive<u64>, Position) {
-        let log = &self.lock().log;
+        let log = &self.inner.lock().log;
         (log.first_written..=log.active, log.end)
     }
 
     pub(super) fn mark_damaged(&self, sequence: u64) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.damaged = inner.damaged.max(sequence);
     }
 
     pub(super) fn has_damage(&self) -> bool {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         inner.damaged >= inner.log.first_written
     }
 
     /// On a full disk, the writer stays in a damaged segment.
     pub(super) fn must_rotate(&self) -> bool {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         inner.damaged >= inner.log.active && !inner.log.prepared.is_empty()
     }
 
     /// Not while new records would go to the damaged segment, too.
     pub(super) fn pins_damage(&self, stream: StreamId) -> bool {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let can_leave = inner.damaged < inner.log.active || !inner.log.prepared.is_empty();
         can_leave && inner.log.pins.is_pinned_up_to(stream, inner.damaged)
     }
@@ -243,7 +240,7 @@ impl JournalShared {
     /// Resolves when there is something to write, or the journal is closed.
     pub(super) fn work(&self) -> impl Future<Output = Work> + Send + '_ {
         poll_fn(|context| {
-            let mut inner = self.lock();
+            let mut inner = self.inner.lock();
             if !inner.queue.is_empty() {
                 Poll::Ready(Work::Batch)
             } else if inner.closed {
@@ -258,7 +255,7 @@ impl JournalShared {
 
     /// Takes the next batch off the queue if it fits into what is `left` of the segment.
     pub(super) fn take(&self, left: u64, one_only: bool) -> Option<Vec<Item>> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let batch_bytes_max = if one_only { 0 } else { self.batch_bytes_max };
         let lengths = inner.queue.iter().map(|item| item.bytes);
         let Next::Take(count) = batcher::next(lengths, batch_bytes_max, left) else { return None };
@@ -272,14 +269,14 @@ impl JournalShared {
 
     /// The first needed segment, and whether that value still has to be persisted.
     pub(super) fn first(&self) -> (u64, bool) {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         (inner.log.first, inner.log.first > inner.log.first_written)
     }
 
     /// Records a synced batch that ends at `end` and holds `records`. `first` comes from its state record, if
     /// it has one.
     pub(super) fn synced(&self, end: Position, records: &[(StreamId, Position)], first: Option<u64>) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let active = inner.log.active;
         for (stream, position) in
             records.iter().take(plant!("batch-pins-only-its-first-record", usize::MAX, 1))
@@ -299,7 +296,7 @@ impl JournalShared {
     /// Waits for the next prepared segment. `None` if the journal shuts down first.
     pub(super) fn next_segment(&self) -> impl Future<Output = Option<Segment>> + Send + '_ {
         poll_fn(|context| {
-            let mut inner = self.lock();
+            let mut inner = self.inner.lock();
             inner.awaits_segment = inner.log.prepared.is_empty();
             if let Some(segment) = inner.log.prepared.pop_front() {
                 inner.log.active = segment.header.sequence;
@@ -313,7 +310,7 @@ impl JournalShared {
     /// Waits for the allocator's next job.
     pub(super) fn allocator_job(&self) -> impl Future<Output = AllocatorJob> + Send + '_ {
         poll_fn(|context| {
-            let mut inner = self.lock();
+            let mut inner = self.inner.lock();
             if inner.is_finished() {
                 return Poll::Ready(AllocatorJob::End);
             }
@@ -330,14 +327,14 @@ impl JournalShared {
 
     /// The next segment's sequence, base and proven position, if the writer has none to continue in.
     pub(super) fn missing_segment(&self) -> Option<(u64, Position, Position)> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let is_missing = inner.log.prepared.is_empty() && !inner.is_finished();
         is_missing.then_some((inner.log.next_sequence, inner.log.next_base, inner.log.end))
     }
 
     /// Makes a prepared segment available to the writer.
     pub(super) fn add_prepared(&self, segment: Segment) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         assert_eq!(segment.header.sequence, inner.log.next_sequence, "segments are prepared in order");
         inner.log.next_sequence += 1;
         inner.log.next_base = segment.header.end();
@@ -347,19 +344,19 @@ impl JournalShared {
 
     /// Records that the disk had no space for a segment.
     pub(super) fn on_no_space(&self) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.awaits_segment {
             inner.space_refusals += 1;
         }
     }
 
     pub(super) fn space_refusals(&self) -> u64 {
-        self.lock().space_refusals
+        self.inner.lock().space_refusals
     }
 
     /// Stops the journal and fails all queued and future requests.
     pub(super) fn stop(&self, why: &str) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.stopped.get_or_insert_with(|| why.to_owned());
         let queue = std::mem::take(&mut inner.queue);
         inner.queue_bytes = 0;
@@ -373,7 +370,7 @@ impl JournalShared {
     }
 
     fn close(&self) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.closed = true;
         wake(&mut inner.writer);
         wake(&mut inner.allocator);

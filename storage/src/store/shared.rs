@@ -20,9 +20,10 @@ use mooseng_core::env::{Env, File};
 use mooseng_core::event::Event;
 use mooseng_core::id::PartId;
 use mooseng_core::random::{Rng, mix};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The store's subdirectory for large parts.
 pub(super) const LARGE_DIRECTORY: &str = "parts";
@@ -185,7 +186,7 @@ impl StoreShared {
 
     /// Locks the state. Ignores poisoning, because no change under the lock is left half done.
     pub(super) fn lock(&self) -> MutexGuard<'_, StoreState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn entry(&self, part: PartId) -> Result<Option<IndexEntry>, StoreError> {

@@ -18,11 +18,12 @@ use mooseng_core::env::{
 use mooseng_core::event::Event;
 use mooseng_core::identity::records::Records;
 use mooseng_core::random::{self, Rng};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::{Instant, WallTime};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 use std::future::{Future, pending};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A node whose disk persists across runs.
@@ -56,7 +57,7 @@ impl TestMachine {
     }
 
     fn state(&self) -> MutexGuard<'_, MachineState> {
-        self.state.lock().unwrap()
+        self.state.lock()
     }
 
     /// Runs `main` and what it spawns until it is done, or a fault ends it.

@@ -1,12 +1,12 @@
 //! Kills a FUSE client that hangs. Nothing else ends the system calls that wait for it.
 
 use super::Process;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use rustix::process::{Signal, pidfd_send_signal};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 #[derive(Default)]
@@ -17,7 +17,7 @@ pub(crate) struct Watchdog {
 
 impl Watchdog {
     pub(crate) fn watch(&self, process: &Process) -> io::Result<()> {
-        let mut watched = self.watched();
+        let mut watched = self.watched.lock();
         // Each new mount adds a process, so forget those that have ended.
         watched.retain(|descriptor| pidfd_send_signal(descriptor, Signal::CONT).is_ok());
         watched.push(process.descriptor.try_clone()?);
@@ -30,7 +30,7 @@ impl Watchdog {
             let (_running, ended) = channel::<()>();
             scope.spawn(move || {
                 while ended.recv_timeout(time_max) == Err(RecvTimeoutError::Timeout) {
-                    for descriptor in self.watched().drain(..) {
+                    for descriptor in self.watched.lock().drain(..) {
                         self.has_killed.store(true, Relaxed);
                         let _ = pidfd_send_signal(descriptor, Signal::KILL);
                     }
@@ -42,10 +42,6 @@ impl Watchdog {
 
     pub(crate) fn has_killed(&self) -> bool {
         self.has_killed.load(Relaxed)
-    }
-
-    fn watched(&self) -> MutexGuard<'_, Vec<OwnedFd>> {
-        self.watched.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

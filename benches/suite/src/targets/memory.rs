@@ -6,10 +6,10 @@ use fuser::{
     LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
     ReplyEntry, ReplyOpen, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 /// How long the kernel may cache entries and attributes.
@@ -37,10 +37,6 @@ impl Memory {
             files: BTreeMap::from([(INodeNo::ROOT.0, root)]),
             inode_last: INodeNo::ROOT.0,
         }))
-    }
-
-    fn tree(&self) -> MutexGuard<'_, MemoryTree> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -130,7 +126,7 @@ fn done(reply: ReplyEmpty, done: Option<()>) {
 
 impl Filesystem for Memory {
     fn lookup(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let tree = self.tree();
+        let tree = self.0.lock();
         match tree.find(parent, name).and_then(|inode| tree.files.get(&inode)) {
             Some(file) => reply.entry(&TTL, &file.attr, GENERATION),
             None => reply.error(Errno::ENOENT),
@@ -138,7 +134,7 @@ impl Filesystem for Memory {
     }
 
     fn getattr(&self, _request: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
-        match self.tree().files.get(&ino.0) {
+        match self.0.lock().files.get(&ino.0) {
             Some(file) => reply.attr(&TTL, &file.attr),
             None => reply.error(Errno::ENOENT),
         }
@@ -163,7 +159,7 @@ impl Filesystem for Memory {
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        let mut tree = self.tree();
+        let mut tree = self.0.lock();
         let Some(file) = tree.files.get_mut(&ino.0) else { return reply.error(Errno::ENOENT) };
         if let Some(mode) = mode {
             file.attr.perm = mode as u16 & 0o7777;
@@ -189,7 +185,7 @@ impl Filesystem for Memory {
         _owner: Owner,
         reply: ReplyEntry,
     ) {
-        reply.entry(&TTL, &self.tree().create(parent, name, FileType::Directory, mode), GENERATION);
+        reply.entry(&TTL, &self.0.lock().create(parent, name, FileType::Directory, mode), GENERATION);
     }
 
     fn create(
@@ -204,7 +200,7 @@ impl Filesystem for Memory {
         _owner: Owner,
         reply: ReplyCreate,
     ) {
-        let attr = self.tree().create(parent, name, FileType::RegularFile, mode);
+        let attr = self.0.lock().create(parent, name, FileType::RegularFile, mode);
         reply.created(&TTL, &attr, GENERATION, FileHandle(0), FopenFlags::empty());
     }
 
@@ -230,7 +226,7 @@ impl Filesystem for Memory {
         _lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        match self.tree().files.get(&ino.0) {
+        match self.0.lock().files.get(&ino.0) {
             Some(file) => reply.data(file.read(offset, size)),
             None => reply.error(Errno::ENOENT),
         }
@@ -248,7 +244,7 @@ impl Filesystem for Memory {
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        match self.tree().files.get_mut(&ino.0) {
+        match self.0.lock().files.get_mut(&ino.0) {
             Some(file) => {
                 file.write(offset, data);
                 reply.written(data.len() as u32);
@@ -273,11 +269,11 @@ impl Filesystem for Memory {
     }
 
     fn unlink(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        done(reply, self.tree().remove(parent, name));
+        done(reply, self.0.lock().remove(parent, name));
     }
 
     fn rmdir(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let mut tree = self.tree();
+        let mut tree = self.0.lock();
         if tree.find(parent, name).is_some_and(|directory| tree.has_entries(directory)) {
             return reply.error(Errno::ENOTEMPTY);
         }
@@ -295,7 +291,7 @@ impl Filesystem for Memory {
         _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        done(reply, self.tree().rename(parent, name, newparent, newname));
+        done(reply, self.0.lock().rename(parent, name, newparent, newname));
     }
 
     fn readdir(
@@ -306,7 +302,7 @@ impl Filesystem for Memory {
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        let tree = self.tree();
+        let tree = self.0.lock();
         // The offset is the entry's inode number, which is stable across concurrent creates and removals.
         let of_directory = tree.entries.range((ino.0, OsString::new())..(ino.0 + 1, OsString::new()));
         let mut found: Vec<(u64, &OsString)> = of_directory

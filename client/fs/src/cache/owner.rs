@@ -18,10 +18,11 @@ use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::rules::Facts;
 use mooseng_core::namespace::{Access, AccessTime, Attr, Caller, DirEntry, Name, Op, Query};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a recall waits for a request that blocks an invalidation in the kernel. It may itself wait for the recall.
@@ -117,7 +118,7 @@ impl Cache {
 
     fn lock(&self) -> MutexGuard<'_, CacheState> {
         // No code panics under this lock, and the table would remain consistent if it did.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// The memory that counts against [`CacheConfig::bytes_max`].

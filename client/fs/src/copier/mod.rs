@@ -23,12 +23,13 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use mooseng_core::history::View;
 use mooseng_core::namespace::{Name, Refusal};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::WallTime;
 use place::Place;
 use plan::{Folder, Offer, Origin, SourceFile};
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 #[derive(Clone, Debug, Default)]
 pub struct Report {
@@ -289,7 +290,7 @@ fn interrupted() -> FsError {
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 /// Turns one refusal into `None`.

@@ -43,6 +43,7 @@ use mooseng_core::erasure::Layout;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::limit;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_net::rpc::ChannelConfig;
 use mooseng_net::rpc::backoff::BackoffConfig;
@@ -51,7 +52,7 @@ use servers::ServerChannels;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use upload::{SliceUpload, UploadStatus};
 

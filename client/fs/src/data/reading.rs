@@ -13,9 +13,9 @@ use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::SliceId;
 use mooseng_core::key::{SliceCipher, SliceSecret};
 use mooseng_core::limit;
+use mooseng_core::sync::MutexGuard;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use std::sync::{MutexGuard, PoisonError};
 
 /// Max cached tables. That of a full slice has 260 to 1,028 bytes.
 const TABLES_MAX: usize = 16_384;
@@ -214,22 +214,18 @@ impl SliceStore {
             return Err(lost("its key is destroyed; see `mooseng key ls`".to_owned()));
         }
         let implied = BlockTable::implied(layout, info.length).map_err(|error| lost(error.to_string()))?;
-        Ok(implied.or_else(|| self.tables().get(info)))
+        Ok(implied.or_else(|| self.tables.lock().get(info)))
     }
 
     fn parse_table(&self, info: &SliceInfo, head: &[u8]) -> Result<BlockTable, AttemptError> {
         let table = BlockTable::parse(layout_of(info), info.length, self.cipher(info).as_deref(), head)
             .map_err(|error| AttemptError::Invalid(info.slice, error))?;
-        self.tables().insert(info, table.clone());
+        self.tables.lock().insert(info, table.clone());
         Ok(table)
     }
 
     fn cipher(&self, info: &SliceInfo) -> Option<Box<dyn SliceCipher>> {
         Some(self.servers.env.authority().slice_cipher(&info.key?.clear()?))
-    }
-
-    fn tables(&self) -> MutexGuard<'_, TableCache> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -16,6 +16,7 @@ use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::random::Rng;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::chunk::{ChunkClient, PartOutcome, ReadPartReply, ReadPartRequest, ReportBadRequest};
@@ -23,8 +24,8 @@ use mooseng_net::rpc::backoff::{RetryBudget, RetryConfig, Spent};
 use mooseng_net::rpc::{CallError, Channel, Code, ReplyWatch};
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Max entries in each of `reported` and `lost`.
@@ -91,7 +92,7 @@ impl ServerChannels {
 
     /// Requests a refresh of the server table without waiting for it.
     pub(super) fn request_refresh(&self) {
-        let mut refresh = self.refresh.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refresh = self.refresh.lock();
         // A full queue means that a refresh is already pending.
         let _ = plant!("refresh-requests-pile-up", refresh.try_send(()), refresh.clone().try_send(()));
     }
@@ -306,7 +307,7 @@ impl ServerChannels {
 
     fn lock(&self) -> MutexGuard<'_, ServersState> {
         // No code panics under this lock, and the maps would stay consistent anyway.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// How long to wait before the `round`-th round.

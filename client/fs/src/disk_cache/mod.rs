@@ -16,9 +16,10 @@ use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::env::{DiskError, Env, OpenMode, sleep, timeout, timeout_at};
 use mooseng_core::event::Event;
 use mooseng_core::id::ClusterId;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use std::fmt::{self, Display};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use writer::Job;
 
@@ -258,7 +259,7 @@ impl DiskCache {
 
 impl CacheShared {
     fn with<T>(&self, work: impl FnOnce(&mut CacheState) -> T) -> T {
-        work(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
+        work(&mut self.state.lock())
     }
 
     async fn read_entries(&self, lookup: &Lookup) -> Result<Bytes, DiskError> {

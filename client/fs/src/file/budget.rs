@@ -4,9 +4,10 @@
 //! takes at most half of what is left of that, and always gets one permit.
 
 use futures::channel::oneshot;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_net::convert::FailureDomain;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 #[derive(Debug)]
 pub(super) struct MemoryBudget {
@@ -86,7 +87,7 @@ impl MemoryBudget {
 
     fn lock(&self) -> MutexGuard<'_, BudgetState> {
         // Nothing panics while it holds the lock.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 

@@ -7,9 +7,10 @@ use mooseng_core::extent::GRANT_MAX;
 use mooseng_core::id::{GroupId, InodeId, SliceId, Slot};
 use mooseng_core::limit;
 use mooseng_core::namespace::Refusal;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Max ids in the pools of one group. The rest of a session's limit of pending slices is for writes in flight.
 const POOLED_MAX: usize = 3_072;
@@ -40,22 +41,18 @@ pub(super) struct Grants {
 }
 
 impl Grants {
-    fn pools(&self) -> MutexGuard<'_, Pools> {
-        self.pools.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn turn(&self, group: GroupId) -> Arc<futures::lock::Mutex<()>> {
-        self.turns.lock().unwrap_or_else(PoisonError::into_inner).entry(group).or_default().clone()
+        self.turns.lock().entry(group).or_default().clone()
     }
 
     fn remove(&self, is_selected: impl Fn(Slot) -> bool) -> Pools {
-        self.pools().extract_if(.., |slot, _| is_selected(*slot)).collect()
+        self.pools.lock().extract_if(.., |slot, _| is_selected(*slot)).collect()
     }
 
     /// Limits a grant to its pool's share. Returns that, and the least recently used pools that must make space for it.
     fn make_space(&self, is_neighbour: impl Fn(Slot) -> bool, wanted: u32) -> (u32, Pools) {
         let recent = self.takes.load(Ordering::Relaxed).saturating_sub(RECENT_TAKES);
-        let mut pools = self.pools();
+        let mut pools = self.pools.lock();
         pools.retain(|_, pool| pool.used >= recent || !pool.slices.is_empty());
         let neighbours = pools.iter().filter(|(slot, _)| is_neighbour(**slot));
         let mut neighbours =
@@ -91,7 +88,7 @@ impl Grants {
         let mut prefetch = true;
         loop {
             let (mut wanted, batch) = {
-                let mut pools = self.pools();
+                let mut pools = self.pools.lock();
                 let pool = pools.entry(slot).or_default();
                 pool.used = self.takes.fetch_add(1, Ordering::Relaxed);
                 if pool.slices.len() >= count {
@@ -110,7 +107,7 @@ impl Grants {
                     return Err(FileError::Io { what: "the metadata service granted no slice".to_owned() });
                 }
                 Ok(granted) => {
-                    let mut pools = self.pools();
+                    let mut pools = self.pools.lock();
                     let pool = pools.entry(slot).or_default();
                     pool.slices.extend(granted);
                     pool.batch = if prefetch { wanted.saturating_mul(2).min(BATCH_MAX) } else { 0 };
@@ -126,7 +123,7 @@ impl Grants {
 
     /// Returns unused ids to the pool.
     pub(super) fn put_back(&self, slot: Slot, slices: Vec<SliceId>) {
-        self.pools().entry(slot).or_default().slices.extend(slices);
+        self.pools.lock().entry(slot).or_default().slices.extend(slices);
     }
 
     /// Calls [`Self::clear`] once after each lost session. A stale id in a batch would cost the mount its tenure.
@@ -137,7 +134,7 @@ impl Grants {
         lost_sessions: u64,
     ) {
         let group = service.group_of(inode.slot());
-        let cleared = || self.cleared.lock().unwrap_or_else(PoisonError::into_inner);
+        let cleared = || self.cleared.lock();
         let is_due = cleared().get(&group).copied().unwrap_or(0) < lost_sessions;
         if is_due {
             self.clear(service, inode).await;
@@ -203,7 +200,7 @@ mod tests {
         for slot in (0..slots).cycle().take(5_120).filter_map(Slot::new) {
             let taken = grants.take(&service, InodeId::unused_in(slot), 1, 16).now_or_never();
             assert_eq!(taken.unwrap().unwrap()[0].slot(), slot);
-            assert!(grants.pools().values().map(|pool| pool.slices.len()).sum::<usize>() <= POOLED_MAX);
+            assert!(grants.pools.lock().values().map(|pool| pool.slices.len()).sum::<usize>() <= POOLED_MAX);
         }
         service.0.into_inner()
     }

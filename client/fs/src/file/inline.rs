@@ -10,7 +10,6 @@ use mooseng_core::class::FileClass;
 use mooseng_core::extent::{FileExtent, NewSlice};
 use mooseng_core::id::SliceId;
 use mooseng_core::probe;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 /// How long small writes of a storage class go to chunk servers first after the metadata service has refused one.
@@ -20,7 +19,7 @@ impl SharedFile {
     /// May this set be committed inline?
     pub(super) fn may_be_inline(&self, number: u64, class: FileClass) -> bool {
         let (bytes_max, now) = (self.mount.config.inline_bytes_max, self.mount.env.clock().now());
-        let refused = self.mount.inline_backoff.lock().unwrap_or_else(PoisonError::into_inner);
+        let refused = self.mount.inline_backoff.lock();
         bytes_max > 0
             && refused.get(&class).is_none_or(|until| now >= *until)
             && self.with(|state| state.is_awaited(number, bytes_max))
@@ -30,7 +29,7 @@ impl SharedFile {
     pub(super) fn on_inline_refused(&self, class: FileClass, slice_ids: Vec<SliceId>) {
         probe!("the metadata service refuses an inline write");
         let until = self.mount.env.clock().now() + INLINE_BACKOFF;
-        self.mount.inline_backoff.lock().unwrap_or_else(PoisonError::into_inner).insert(class, until);
+        self.mount.inline_backoff.lock().insert(class, until);
         self.mount.grants.put_back(self.inode.slot(), slice_ids);
     }
 

@@ -6,8 +6,9 @@
 //! another one opens the file later to sync it.
 
 use super::error::FileError;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Max losses to a quota that are kept apart.
 const OVER_QUOTA_MAX: usize = 16;
@@ -61,13 +62,9 @@ impl LossLog {
 }
 
 impl Losses {
-    fn log(&self) -> MutexGuard<'_, LossLog> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records that data at and after `offset` were dropped.
     pub(super) fn record(&self, error: FileError, offset: u64) {
-        let log = &mut *self.log();
+        let log = &mut *self.0.lock();
         log.count += 1;
         if !matches!(error, FileError::Refused(refusal) if refusal.is_over_quota()) {
             log.fatal = Some((log.count, error));
@@ -82,32 +79,32 @@ impl Losses {
 
     /// Forgets the losses to a quota whose data this truncation would have removed anyway.
     pub(super) fn on_truncated(&self, size: u64) {
-        self.log().over_quota.retain(|loss| loss.offset < size);
+        self.0.lock().over_quota.retain(|loss| loss.offset < size);
     }
 
     /// The file is opened after all its handles and tasks have ended. Only losses to a quota remain.
     pub(super) fn on_reopened(&self) {
-        self.log().fatal = None;
+        self.0.lock().fatal = None;
     }
 
     pub(super) fn count(&self) -> u64 {
-        self.log().count
+        self.0.lock().count
     }
 
     /// Fails if data were lost after [`Self::count`] was `seen`.
     pub(super) fn check_since(&self, seen: u64) -> Result<(), FileError> {
-        self.log().check_all(seen)
+        self.0.lock().check_all(seen)
     }
 
     /// The cursor of a new handle.
     pub(super) fn cursor(&self) -> Cursor {
-        let log = self.log();
+        let log = self.0.lock();
         Cursor { opened: log.count, write: log.count, fsync: log.fsync_reported }
     }
 
     /// Fails if a loss has made the handle unusable.
     pub(super) fn check_usable(&self, cursor: Cursor) -> Result<(), FileError> {
-        self.log().check_fatal(cursor.opened)
+        self.0.lock().check_fatal(cursor.opened)
     }
 
     /// Fails for a loss since the open that no fsync of this handle has reported.
@@ -124,13 +121,13 @@ impl Losses {
     /// Reports a loss since the open to one write. An fsync still reports it: the writer may take it for the failure
     /// of that write alone, and the kernel may turn it into a short count.
     pub(super) fn report_to_write(&self, cursor: &mut Cursor) -> Result<(), FileError> {
-        let log = self.log();
+        let log = self.0.lock();
         log.check_all(std::mem::replace(&mut cursor.write, log.count))
     }
 
     /// Reports a loss to one fsync, even an older one that no fsync had reported when the handle was opened.
     pub(super) fn report_to_fsync(&self, cursor: &mut Cursor) -> Result<(), FileError> {
-        let mut log = self.log();
+        let mut log = self.0.lock();
         (log.fsync_reported, cursor.write) = (log.count, log.count);
         log.check_all(std::mem::replace(&mut cursor.fsync, log.count))
     }

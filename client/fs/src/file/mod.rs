@@ -49,12 +49,13 @@ use mooseng_core::extent::{COMMIT_BYTES_MAX, INLINE_BYTES_MAX};
 use mooseng_core::id::{InodeId, VolumeId};
 use mooseng_core::limit;
 use mooseng_core::namespace::{Attr, InodeFlags, without_set_id};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::WallTime;
 use mooseng_net::convert::FailureDomain;
 use shared::{MountContext, SharedFile};
 use state::CommittedSize;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
@@ -492,7 +493,7 @@ impl OpenFileSet {
     }
 
     fn table(&self) -> MutexGuard<'_, FileTable> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 
     fn find(&self, inode: InodeId) -> Option<Arc<SharedFile>> {

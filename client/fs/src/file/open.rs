@@ -16,11 +16,12 @@ use mooseng_core::env::{Env, sleep};
 use mooseng_core::extent::{SIZE_MAX, chunk_of};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Op, Refusal};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::telemetry::{Family, Span};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Max attempts of a read that races with truncations.
@@ -172,7 +173,7 @@ impl OpenFile {
             files,
             file,
             replacements,
-            cursor: Mutex::new(losses.cursor()),
+            cursor: Mutex::new(losses.cursor.lock()),
             losses,
             stream: Arc::default(),
         }
@@ -252,7 +253,7 @@ impl OpenFile {
             self.file.prefetch_next_files();
         }
         self.read_ahead(offset, end - offset, size, generation);
-        let _reader = self.stream().readers.clone();
+        let _reader = self.stream.lock().readers.clone();
         let mut committed = Vec::new();
         for (mut at, to) in gaps(offset, end, &runs) {
             while at < to {
@@ -279,14 +280,14 @@ impl OpenFile {
     /// Reads committed bytes starting at `from`, from a prefetched block if possible. May stop before `to`.
     async fn read_committed(&self, from: u64, to: u64, generation: u64) -> Result<Run, FileError> {
         let oldest = self.file.mount.env.clock().now() - self.file.mount.config.ahead_age;
-        let block = self.stream().use_block(from, generation, oldest);
+        let block = self.stream.lock().use_block(from, generation, oldest);
         let read_direct = |to: u64| async move {
             Ok(Run { offset: from, bytes: self.file.read_committed(from, to).await? })
         };
         let Some(block) = block else {
             // Stop at the next prefetched block, to avoid reading it twice.
             let next =
-                self.stream().blocks.iter().map(|block| block.from).filter(|start| *start > from).min();
+                self.stream.lock().blocks.iter().map(|block| block.from).filter(|start| *start > from).min();
             return read_direct(to.min(next.unwrap_or(to))).await;
         };
         match block.bytes.await {
@@ -306,7 +307,7 @@ impl OpenFile {
         let mount = &self.file.mount;
         let now = mount.env.clock().now();
         let oldest = now - mount.config.ahead_age;
-        let mut stream = self.stream();
+        let mut stream = self.stream.lock();
         stream.read_at = now;
         stream.drop_needless(generation, oldest);
         let mut reads = Vec::new();
@@ -351,7 +352,7 @@ impl OpenFile {
             loop {
                 sleep(&timer, IDLE).await;
                 let Some(stream) = stream.upgrade() else { return };
-                let mut stream = stream.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut stream = stream.lock();
                 if stream.waits_for_link(timer.clock().now()) {
                     continue;
                 }
@@ -366,10 +367,6 @@ impl OpenFile {
         });
     }
 
-    fn stream(&self) -> MutexGuard<'_, Stream> {
-        self.stream.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub async fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), FileError> {
         self.write_as(offset, bytes, WriteMode::default()).await
     }
@@ -380,7 +377,7 @@ impl OpenFile {
         let piece = WritePiece { kind: WriteKind::Immediate, ..mode.piece(offset, bytes, None) };
         (1..=bytes_max.min(self.file.mount.config.piece_bytes_max())).contains(&bytes.len())
             && self.check_errors().is_ok()
-            && !self.losses.fails_write(*self.cursor())
+            && !self.losses.fails_write(*self.cursor.lock())
             && self.file.try_write(piece).is_ok()
     }
 
@@ -499,7 +496,7 @@ impl OpenFile {
     /// Like [`Self::commit`], but also fails for a loss to a quota, until [`Self::report_loss`] has returned it.
     pub async fn fsync(&self) -> Result<(), FileError> {
         // A concurrent call must not take the error away from this one.
-        let cursor = *self.cursor();
+        let cursor = *self.cursor.lock();
         self.file.flush_grouped().await?;
         if self.inode().volume().is_some() && plant!("fsync-skips-other-regions", true, false) {
             self.file.mount.service.await_regions(self.inode()).await?;
@@ -516,7 +513,7 @@ impl OpenFile {
 
     /// Returns a loss to fsync(2) once, even one from before this handle was opened.
     pub fn report_loss(&self) -> Result<(), FileError> {
-        self.losses.report_to_fsync(&mut self.cursor()).and(self.check_not_replaced())
+        self.losses.report_to_fsync(&mut self.cursor.lock()).and(self.check_not_replaced())
     }
 
     /// Like [`OpenFile::fsync`]: closing a file makes its data durable.
@@ -611,21 +608,17 @@ impl OpenFile {
 
     fn check_errors(&self) -> Result<(), FileError> {
         self.check_not_replaced()?;
-        self.losses.check_usable(*self.cursor())
+        self.losses.check_usable(*self.cursor.lock())
     }
 
     /// Fails once after a loss to a quota, and always after any other loss.
     async fn check_write(&self) -> Result<(), FileError> {
         self.check_errors()?;
-        if !self.losses.fails_write(*self.cursor()) {
+        if !self.losses.fails_write(*self.cursor.lock()) {
             return Ok(());
         }
         // The queued sets will probably be refused, too. One error covers them, so that the next write can succeed.
         self.file.flush().await?;
-        self.losses.report_to_write(&mut self.cursor())
-    }
-
-    fn cursor(&self) -> MutexGuard<'_, Cursor> {
-        self.cursor.lock().unwrap_or_else(PoisonError::into_inner)
+        self.losses.report_to_write(&mut self.cursor.lock())
     }
 }

@@ -18,13 +18,14 @@ use mooseng_core::env::Env;
 use mooseng_core::extent::{INLINE_BYTES_MAX, SIZE_MAX};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AttrChange, Caller, Op};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::telemetry::{Family, Span};
 use mooseng_core::time::Instant;
 use mooseng_core::{limit, probe};
 use mooseng_net::convert::FailureDomain;
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// With this many sets of a file in flight, further small synchronous writes share one set.
 const GROUP_COMMIT_UPLOADS: usize = 2;
@@ -198,7 +199,7 @@ impl SharedFile {
     }
 
     fn lock(&self) -> MutexGuard<'_, SharedFileState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     pub(super) fn class(&self) -> FileClass {

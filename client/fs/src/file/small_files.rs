@@ -18,11 +18,12 @@ use mooseng_core::cross_checksum::SliceDigest;
 use mooseng_core::env::timeout;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{Answer, DirEntry, FileKind};
+use mooseng_core::sync::MutexGuard;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::convert::FailureDomain;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 const FILE_BYTES_MAX: u64 = 256 << 10;
@@ -121,15 +122,15 @@ impl OpenFileSet {
         let local = local.map(|entry| (entry.inode, entry.name.clone()));
         let now = self.mount.env.clock().now();
         if self.mount.env.buggify("a listing counts as part of a walk") {
-            self.mount.small_files().listed.continue_walk(now);
+            self.mount.small_files.lock().listed.continue_walk(now);
         }
-        let next = self.mount.small_files().listed.list(directory, cookie, local, is_end, now);
+        let next = self.mount.small_files.lock().listed.list(directory, cookie, local, is_end, now);
         self.mount.start_prefetch(&next);
     }
 
     /// Waits for the call that opens this file ahead, if one is in flight.
     pub(crate) async fn wait_for_open_ahead(&self, inode: InodeId) {
-        let opening = self.mount.small_files().opening.get(&inode).cloned();
+        let opening = self.mount.small_files.lock().opening.get(&inode).cloned();
         if let Some(opening) = opening {
             let _ = opening.await;
         }
@@ -137,14 +138,14 @@ impl OpenFileSet {
 
     /// How many reads have found their small file prefetched.
     pub(crate) fn small_file_hits(&self) -> u64 {
-        self.mount.small_files().hits
+        self.mount.small_files.lock().hits
     }
 }
 
 impl SharedFile {
     pub(super) fn prefetch_next_files(&self) {
         let now = self.mount.env.clock().now();
-        let next = self.mount.small_files().listed.read(self.inode, now);
+        let next = self.mount.small_files.lock().listed.read(self.inode, now);
         self.mount.start_prefetch(&next);
     }
 
@@ -153,7 +154,7 @@ impl SharedFile {
         if self.past.is_some() {
             return;
         }
-        let prefetched = self.mount.small_files().take_map(self.inode);
+        let prefetched = self.mount.small_files.lock().take_map(self.inode);
         let Some(PrefetchedMap { version, requested, map, .. }) = prefetched else { return };
         // Without a delegation, only a query shows the current version.
         if !self.is_delegated() {
@@ -186,7 +187,7 @@ impl MountContext {
         for (files, permits) in batches.into_values() {
             let (opened, opening) = oneshot::channel();
             let opening = opening.shared();
-            self.small_files().opening.extend(files.iter().map(|file| (*file, opening.clone())));
+            self.small_files.lock().opening.extend(files.iter().map(|file| (*file, opening.clone())));
             let mount = self.clone();
             self.env.spawn("read-ahead", async move {
                 mount.prefetch(&files, opened).await;
@@ -203,7 +204,7 @@ impl MountContext {
         let maps = Vec::from_iter(answers.into_iter().filter_map(|map| PrefetchedMap::new(map, requested)));
         let ranges = Vec::from_iter(maps.iter().filter_map(PrefetchedMap::range));
         let senders = {
-            let mut small_files = self.small_files();
+            let mut small_files = self.small_files.lock();
             small_files.listed.on_prefetched(!maps.is_empty());
             small_files.opening.retain(|file, _| !files.contains(file));
             maps.iter().for_each(|map| small_files.maps.push_front(map.clone()));
@@ -221,14 +222,10 @@ impl MountContext {
     /// The bytes of a read, if a prefetch has them or gets them.
     pub(super) async fn prefetched(&self, ranges: &[SliceRange<'_>]) -> Option<Bytes> {
         let [range] = ranges else { return None };
-        let entry = self.small_files().use_range(range)?;
+        let entry = self.small_files.lock().use_range(range)?;
         let start = (range.offset - entry.from) as usize;
         let bytes = entry.bytes.await.ok()?;
-        self.small_files().hits += 1;
+        self.small_files.lock().hits += 1;
         Some(bytes.slice(start..start + range.length as usize))
-    }
-
-    fn small_files(&self) -> MutexGuard<'_, SmallFiles> {
-        self.small_files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -7,7 +7,6 @@ use mooseng_core::event::Event;
 use mooseng_core::id::InodeId;
 use mooseng_core::probe;
 use std::pin::Pin;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 const STALL_AFTER: Duration = Duration::from_secs(10);
@@ -17,7 +16,7 @@ struct Stall<'a>(&'a MountContext);
 
 impl Drop for Stall<'_> {
     fn drop(&mut self) {
-        let mut stalls = self.0.stalls.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stalls = self.0.stalls.lock();
         *stalls -= 1;
         if *stalls == 0 {
             self.0.service.set_stalled(false);
@@ -43,7 +42,7 @@ impl MountContext {
 
     fn begin_stall(&self, file: InodeId) -> Stall<'_> {
         probe!("a write-back stalls");
-        let mut stalls = self.stalls.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stalls = self.stalls.lock();
         *stalls += 1;
         if *stalls == 1 {
             self.service.set_stalled(true);

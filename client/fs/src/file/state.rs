@@ -22,10 +22,11 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::extent::{COMMIT_BYTES_MAX, COMMIT_EXTENTS_MAX, COMMIT_SLICES_MAX};
 use mooseng_core::namespace::{CommitTerms, Refusal};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::WallTime;
 use mooseng_core::{limit, plant, probe};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// Max queued sets per file. A byte limit is not enough: tiny writes produce many small sets.
 const SETS_MAX: usize = 256;
@@ -113,11 +114,11 @@ impl CommittedSize {
     }
 
     pub(super) fn size(&self) -> Size {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 
     fn set(&self, size: Size) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = size;
+        *self.0.lock() = size;
     }
 }
 

@@ -15,11 +15,12 @@ use futures::future::join_all;
 use mooseng_core::env::{Env, timeout};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{ACCESS_TIMES_MAX, AccessTime, Attr, Caller, Op};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// Max unreported times. Reads of further inodes record none.
@@ -187,12 +188,8 @@ impl AccessTimes {
         })
     }
 
-    fn pending(&self) -> MutexGuard<'_, PendingTimes> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn entries(&self) -> usize {
-        let pending = self.pending();
+        let pending = self.pending.lock();
         pending.fresh.len() + pending.reported.len()
     }
 
@@ -210,7 +207,7 @@ impl AccessTimes {
 
     /// Records a read: see [`PendingTimes::read`].
     pub(super) fn read(self: &Arc<Self>, committed: &Attr, local: &Attr, at: WallTime) {
-        let starts = self.pending().read(self.config.mode, committed, local, at);
+        let starts = self.pending.lock().read(self.config.mode, committed, local, at);
         if starts {
             self.env.spawn("access times", report_in_rounds(Arc::downgrade(self)));
         }
@@ -218,12 +215,12 @@ impl AccessTimes {
 
     /// The attributes as programs on this mount see them.
     pub(super) fn visible(&self, attr: Attr) -> Attr {
-        if self.is_off() { attr } else { self.pending().visible(attr) }
+        if self.is_off() { attr } else { self.pending.lock().visible(attr) }
     }
 
     /// Call before setting the access time explicitly, so that earlier reads cannot overwrite it.
     pub(super) async fn forget(&self, inode: InodeId) {
-        let in_flight = !self.is_off() && self.pending().forget(inode);
+        let in_flight = !self.is_off() && self.pending.lock().forget(inode);
         if in_flight {
             drop(self.reporting.lock().await);
         }
@@ -246,7 +243,7 @@ impl AccessTimes {
             if !failed.contains(&group) && self.send_share(&times).await {
                 return None;
             }
-            self.pending().drop_reported(&times);
+            self.pending.lock().drop_reported(&times);
             Some(group)
         });
         join_all(sends).await.into_iter().flatten().collect()
@@ -255,14 +252,14 @@ impl AccessTimes {
     /// Reports all recorded times.
     pub(super) async fn report(&self) {
         let _reporting = self.reporting.lock().await;
-        let applied = self.pending().next_round();
+        let applied = self.pending.lock().next_round();
         if let Some(cache) = self.sessions.cache() {
             cache.update_atimes(&applied);
         }
         let mut after = None;
         let mut failed = BTreeSet::new();
         loop {
-            let times = self.pending().batch(after);
+            let times = self.pending.lock().batch(after);
             let Some(last) = times.last() else { return };
             after = Some(last.inode);
             failed.extend(self.send(times, &failed).await);
@@ -274,13 +271,13 @@ impl AccessTimes {
 async fn report_in_rounds(times: Weak<AccessTimes>) {
     loop {
         let Some(this) = times.upgrade() else { return };
-        let (env, delay, woken) = (this.env.clone(), this.config.delay, this.pending().wait());
+        let (env, delay, woken) = (this.env.clone(), this.config.delay, this.pending.lock().wait());
         drop(this);
         // An error means that the time has passed, or that the mount is gone.
         let _ = timeout(&env, delay, woken).await;
         let Some(this) = times.upgrade() else { return };
         this.report().await;
-        let is_idle = this.pending().stop_if_idle();
+        let is_idle = this.pending.lock().stop_if_idle();
         if is_idle {
             return;
         }

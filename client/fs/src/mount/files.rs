@@ -10,9 +10,9 @@ use crate::write_behind::Opens;
 use bytes::Bytes;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Attr, Caller, FileKind, InodeFlags, Name, Op, Query, Refusal};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
-use std::sync::{Mutex, PoisonError};
 
 /// Max attempts to create a file that other clients keep creating and removing.
 const CREATE_TRIES: usize = 16;
@@ -269,7 +269,7 @@ impl Mount {
     /// Updates the access time, unless the file was opened with O_NOATIME.
     pub(super) fn record_file_read(&self, file: &MountFile, at: WallTime) {
         if !file.mode.keeps_atime {
-            let committed = *file.committed.lock().unwrap_or_else(PoisonError::into_inner);
+            let committed = *file.committed.lock();
             self.record_read(committed, at);
         }
     }
@@ -348,7 +348,7 @@ impl Mount {
 
     /// Starts the commit of a write if its handle has synced each of the last ones.
     fn expect_fsync(&self, file: &MountFile) {
-        if file.sync_pattern.lock().unwrap_or_else(PoisonError::into_inner).write(self.sync_streak_min) {
+        if file.sync_pattern.lock().write(self.sync_streak_min) {
             probe!("a commit starts before its fsync");
             file.open.commit_early();
         }
@@ -381,7 +381,7 @@ impl Mount {
 
     pub async fn fsync(&self, handle: HandleId) -> Result<(), FsError> {
         let file = self.files.get(handle)?;
-        file.sync_pattern.lock().unwrap_or_else(PoisonError::into_inner).fsync();
+        file.sync_pattern.lock().fsync();
         let synced = file.open.fsync().await;
         let committed = plant!(
             "fsync-skips-queue",
@@ -399,7 +399,7 @@ impl Mount {
         let flushed = if file.mode.write { file.open.flush().await } else { Ok(()) };
         let flushed = self.check_flush(&file, flushed);
         self.unlock_all(file.open.inode(), &file.lockers).await;
-        let hold = file.hold.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let hold = file.hold.lock().take();
         if let Some(hold) = hold {
             self.sessions.release(hold).await;
         }

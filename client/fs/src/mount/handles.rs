@@ -4,8 +4,9 @@ use super::FsError;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::share::{Holders, Tenant};
+use mooseng_core::sync::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// Identifies an open file or directory.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -103,7 +104,7 @@ impl<T> Handles<T> {
 
     fn with<R>(&self, work: impl FnOnce(&mut HandleTable<T>) -> R) -> R {
         // No code panics under this lock, and the table would remain consistent if it did.
-        work(&mut self.table.lock().unwrap_or_else(PoisonError::into_inner))
+        work(&mut self.table.lock())
     }
 }
 

@@ -18,10 +18,11 @@ use mooseng_core::namespace::{
     Refusal, SESSION_LOCKS_MAX, held_in, set_range,
 };
 use mooseng_core::share::{Holders, Tenant};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 type Key = (InodeId, LockOwner);
 
@@ -54,13 +55,9 @@ impl Grant {
 }
 
 impl OwnerLocks {
-    fn state(&self) -> MutexGuard<'_, LockState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn update(&self, range: LockRange, to: Option<HeldRange>) {
-        let mut state = self.state();
-        let mut holders = self.holders.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
+        let mut holders = self.holders.lock();
         holders.remove(self.tenant, state.ranges.len() as u64);
         state.ranges = set_range(&state.ranges, range, to);
         holders.add(self.tenant, state.ranges.len() as u64);
@@ -68,7 +65,7 @@ impl OwnerLocks {
 
     /// True if locks were lost and the owner has not released them yet.
     fn is_lost(&self) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         !state.ranges.is_empty()
             && state.grant.as_ref().is_some_and(|grant| grant.session.is_lost() || grant.is_dropped())
     }
@@ -107,7 +104,7 @@ pub(super) struct OwnerTable(Mutex<BTreeMap<Key, Arc<OwnerLocks>>>);
 
 impl OwnerTable {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<OwnerLocks>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn entries(&self) -> usize {
@@ -126,7 +123,7 @@ impl OwnerTable {
         let is_lost =
             |grant: &Grant| grant.volume == Some(volume) && grant.epoch >= epoch && grant.is_dropped();
         self.lock().iter().find_map(|(&(inode, _), held)| {
-            let state = held.state();
+            let state = held.state.lock();
             let is_exclusive = state.ranges.iter().any(|held| held.exclusive);
             (is_exclusive && state.grant.as_ref().is_some_and(is_lost)).then_some(inode)
         })
@@ -136,7 +133,7 @@ impl OwnerTable {
     pub(super) fn takeover_queries(&self, session: SessionId) -> Vec<Query> {
         let mut queries = Vec::new();
         for (&(inode, owner), held) in self.lock().iter() {
-            let state = held.state();
+            let state = held.state.lock();
             if state.grant.as_ref().is_some_and(|grant| grant.session.id() == session && !grant.is_dropped())
             {
                 let exclusive = state.ranges.iter().filter(|held| held.exclusive);
@@ -172,17 +169,13 @@ impl MountLocks {
         })
     }
 
-    fn table(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<OwnerLocks>>> {
-        self.sessions.locks.lock()
-    }
-
     /// Does the owner hold locks in this file, or is it about to?
     fn holds(&self, key: Key) -> bool {
-        self.table().contains_key(&key)
+        self.sessions.locks.lock().contains_key(&key)
     }
 
     fn is_lost(&self, inode: InodeId, owners: &BTreeSet<LockOwner>) -> bool {
-        let table = self.table();
+        let table = self.sessions.locks.lock();
         owners.iter().filter_map(|owner| table.get(&(inode, *owner))).any(|held| held.is_lost())
     }
 
@@ -196,29 +189,30 @@ impl MountLocks {
                 holders: self.holders.clone(),
             })
         };
-        self.table().entry(key).or_insert_with(new).clone()
+        self.sessions.locks.lock().entry(key).or_insert_with(new).clone()
     }
 
     /// May a tenant hold one more range in this file, and on this mount? The server knows only sessions.
     fn has_share(&self, inode: InodeId, tenant: Tenant) -> bool {
         let mut of_file = Holders::default();
         let first = LockOwner { kind: LockKind::Flock, number: 0 };
-        for (_, held) in self.table().range((inode, first)..).take_while(|((of, _), _)| *of == inode) {
-            of_file.add(held.tenant, held.state().ranges.len() as u64);
+        for (_, held) in
+            self.sessions.locks.lock().range((inode, first)..).take_while(|((of, _), _)| *of == inode)
+        {
+            of_file.add(held.tenant, held.state.lock().ranges.len() as u64);
         }
         let admits = |holders: &Holders, max: usize| {
             holders.left(tenant, (max as u64).saturating_sub(holders.total())) > 0
         };
-        admits(&of_file, FILE_LOCKS_MAX)
-            && admits(&self.holders.lock().unwrap_or_else(PoisonError::into_inner), SESSION_LOCKS_MAX)
+        admits(&of_file, FILE_LOCKS_MAX) && admits(&self.holders.lock(), SESSION_LOCKS_MAX)
     }
 
     /// Forgets an owner that holds nothing any more.
     fn leave(&self, key: Key, held: Arc<OwnerLocks>) {
-        let mut table = self.table();
+        let mut table = self.sessions.locks.lock();
         // The table and this task each hold one reference.
         if Arc::strong_count(&held) <= plant!("owner-forgotten-with-request-queued", 2, 3)
-            && held.state().ranges.is_empty()
+            && held.state.lock().ranges.is_empty()
         {
             table.remove(&key);
         }
@@ -237,7 +231,7 @@ impl MountLocks {
             let key = (change.inode, change.owner);
             let held = locks.enter(key, change.tenant);
             let serial = held.serial.lock().await;
-            let before = held.state().ranges.clone();
+            let before = held.state.lock().ranges.clone();
             if change.admits_others(&before) {
                 locks.files.flush_for_next_owner(change.inode).await;
             }
@@ -285,7 +279,7 @@ impl MountLocks {
             }
             return self.forget_lost(held, range).await;
         }
-        if to.is_none() && !held.state().ranges.iter().any(|held| held.range.overlaps(range)) {
+        if to.is_none() && !held.state.lock().ranges.iter().any(|held| held.range.overlaps(range)) {
             return Ok(None);
         }
         let _excluded = self.sessions.exclude(&change.op());
@@ -315,7 +309,7 @@ impl MountLocks {
         // The locks of a file that is gone are gone as well.
         if answer.is_ok() || answer == Err(Refusal::Stale) {
             held.update(range, to.filter(|_| answer.is_ok()));
-            held.state().grant = Some(grant);
+            held.state.lock().grant = Some(grant);
         }
         match answer? {
             Answer::Done => Ok(None),
@@ -350,12 +344,8 @@ pub(super) struct Lockers {
 }
 
 impl Lockers {
-    fn owners(&self) -> MutexGuard<'_, BTreeSet<LockOwner>> {
-        self.owners.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn add(&self, owner: LockOwner) {
-        self.owners().insert(owner);
+        self.owners.lock().insert(owner);
         self.any.store(true, Ordering::Relaxed);
     }
 }
@@ -459,7 +449,7 @@ impl Mount {
         let file = self.files.get(handle)?;
         let (inode, owner) = (file.open.inode(), LockOwner { kind: LockKind::Fcntl, number: process });
         // The kernel may release this handle much later, when the process holds new locks through another one.
-        file.lockers.owners().remove(&owner);
+        file.lockers.owners.lock().remove(&owner);
         let holds = self.locks.holds((inode, owner));
         // The unlock starts first, and flushes by itself: this call is dropped soon if the process is killed.
         let unlock = RangeChange { inode, owner, range: LockRange::ALL, to: None, tenant: Tenant::default() };
@@ -473,7 +463,7 @@ impl Mount {
 
     /// Releases the remaining locks taken through a handle, such as flock(2) locks, after its last close.
     pub(super) async fn unlock_all(&self, inode: InodeId, lockers: &Lockers) {
-        let owners = std::mem::take(&mut *lockers.owners());
+        let owners = std::mem::take(&mut *lockers.owners.lock());
         for owner in owners {
             // After a timeout the unlock continues in the background.
             let _ = self.unlock_inode(inode, owner, LockRange::ALL).await;
@@ -483,7 +473,7 @@ impl Mount {
     /// Fails if locks taken through this handle were lost with their session, because other clients may have
     /// changed the file. The handle is unusable until the owner releases them.
     pub(super) fn check_locks(&self, inode: InodeId, lockers: &Lockers) -> Result<(), FsError> {
-        if !lockers.any.load(Ordering::Relaxed) || !self.locks.is_lost(inode, &lockers.owners()) {
+        if !lockers.any.load(Ordering::Relaxed) || !self.locks.is_lost(inode, &lockers.owners.lock()) {
             return Ok(());
         }
         probe!("a file is used whose locks were lost");

@@ -32,7 +32,7 @@ use mooseng_net::proto::cluster::ChunkServersReply;
 use mooseng_net::slot_map::SlotMap;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 /// Max files whose page cache version is remembered.
@@ -84,11 +84,11 @@ pub(super) struct MountSessions {
     pub(super) lost: AtomicU64,
     pub(super) is_stalled: Arc<AtomicBool>,
     is_abandoned: AtomicBool,
-    takeover: std::sync::Mutex<Takeover>,
-    quota_retries: std::sync::Mutex<QuotaRetries>,
+    takeover: mooseng_core::sync::Mutex<Takeover>,
+    quota_retries: mooseng_core::sync::Mutex<QuotaRetries>,
     cache: Option<Cache>,
-    holds: Arc<std::sync::Mutex<Holds>>,
-    pages: std::sync::Mutex<PageVersions>,
+    holds: Arc<mooseng_core::sync::Mutex<Holds>>,
+    pages: mooseng_core::sync::Mutex<PageVersions>,
     pub(super) locks: OwnerTable,
 }
 
@@ -96,8 +96,10 @@ impl MountSessions {
     pub(super) async fn open(env: &Env, config: SessionConfig) -> Result<Arc<Self>, ClientError> {
         let operation_timeout = config.operation_timeout;
         let session = Session::open(env, config).await?;
-        let (cache, pages) =
-            (session.cache().cloned(), std::sync::Mutex::new(PageVersions::new(limit!(PAGES_MAX, 2))));
+        let (cache, pages) = (
+            session.cache().cloned(),
+            mooseng_core::sync::Mutex::new(PageVersions::new(limit!(PAGES_MAX, 2))),
+        );
         Ok(Arc::new_cyclic(|this| Self {
             this: this.clone(),
             files: OnceLock::new(),
@@ -111,8 +113,8 @@ impl MountSessions {
             current: Mutex::new(Current { session, takeover_queries: Vec::new(), evicted: false }),
             lost: AtomicU64::new(0),
             is_abandoned: AtomicBool::new(false),
-            takeover: std::sync::Mutex::default(),
-            quota_retries: std::sync::Mutex::default(),
+            takeover: mooseng_core::sync::Mutex::default(),
+            quota_retries: mooseng_core::sync::Mutex::default(),
             cache,
             pages,
             locks: OwnerTable::default(),
@@ -134,8 +136,8 @@ impl MountSessions {
         self.cache.as_ref()
     }
 
-    pub(super) fn pages(&self) -> std::sync::MutexGuard<'_, PageVersions> {
-        self.pages.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn pages(&self) -> mooseng_core::sync::MutexGuard<'_, PageVersions> {
+        self.pages.lock()
     }
 
     /// Forgets the page versions of the closed files whose leases have ended.
@@ -200,8 +202,7 @@ impl MountSessions {
         // A group logs the new session before it delegates to it, so later delegations have higher indexes.
         let mut indexes = self.cache.as_ref().map(Cache::above_delegations).unwrap_or_default();
         indexes.insert(group, index);
-        *self.takeover.lock().unwrap_or_else(PoisonError::into_inner) =
-            Takeover { map: self.slots.map(), indexes };
+        *self.takeover.lock() = Takeover { map: self.slots.map(), indexes };
         self.fence_writers(locked, None);
     }
 
@@ -211,7 +212,7 @@ impl MountSessions {
             return;
         }
         // One task fences, and the others wait here. A second fence could hit a file that was opened after the first.
-        let _fencing = self.takeover.lock().unwrap_or_else(PoisonError::into_inner);
+        let _fencing = self.takeover.lock();
         while let Some((volume, epochs)) = session.ended_lock_epochs() {
             if let Some(locked) = self.locks.lost_exclusive(volume, epochs.start) {
                 self.fence_writers(locked, plant!("lost-lock-fences-other-volumes", Some(volume), None));
@@ -249,7 +250,7 @@ impl MountSessions {
         let names_version = matches!(op, Op::Commit { terms, .. } if terms.version.is_some())
             && !self.holds().is_forwarding(inode);
         // Data that wait for space stay buffered after the last close.
-        let before_takeover = 1..self.takeover.lock().unwrap_or_else(PoisonError::into_inner).position(inode);
+        let before_takeover = 1..self.takeover.lock().position(inode);
         let is_older =
             matches!(op, Op::Commit { terms, .. } if before_takeover.contains(&terms.delegated_since));
         let is_fenced = self.holds().is_fenced(inode) || is_older;
@@ -259,8 +260,8 @@ impl MountSessions {
         Ok(())
     }
 
-    pub(super) fn holds(&self) -> std::sync::MutexGuard<'_, Holds> {
-        self.holds.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn holds(&self) -> mooseng_core::sync::MutexGuard<'_, Holds> {
+        self.holds.lock()
     }
 
     pub(super) fn sharing_epoch(&self, inode: InodeId) -> SharingEpoch {
@@ -373,8 +374,8 @@ impl MountSessions {
         self.quota_retries().is_due(op, outcome, refused, self.env.clock().now())
     }
 
-    pub(super) fn quota_retries(&self) -> std::sync::MutexGuard<'_, QuotaRetries> {
-        self.quota_retries.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn quota_retries(&self) -> mooseng_core::sync::MutexGuard<'_, QuotaRetries> {
+        self.quota_retries.lock()
     }
 
     /// Runs an idempotent call, and retries it under the next session if its session is lost.

@@ -18,7 +18,6 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, Caller};
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 /// How often a writer asks whether the other writers have closed the file.
@@ -109,10 +108,7 @@ impl Mount {
             return Ok(());
         }
         file.open.check_not_undone()?;
-        let (last, now) = (
-            *file.last_request.lock().unwrap_or_else(PoisonError::into_inner),
-            self.lease_request(file.open.inode()),
-        );
+        let (last, now) = (*file.last_request.lock(), self.lease_request(file.open.inode()));
         // If the sharing epoch changed, the leader may not know that the file is open here.
         let is_recent = now.time < last.time + DELEGATION_PAUSE && now.sharing_epoch == last.sharing_epoch;
         let is_shared = is_recent && (last.met_other_writer || self.cache().is_none());
@@ -134,9 +130,8 @@ impl Mount {
     async fn request_lease(&self, file: &MountFile) -> Result<(), FsError> {
         let request = self.lease_request(file.open.inode());
         let (attr, met_other_writer) = self.open_again(file.open.inode()).await?;
-        *file.committed.lock().unwrap_or_else(PoisonError::into_inner) = attr;
-        *file.last_request.lock().unwrap_or_else(PoisonError::into_inner) =
-            LeaseRequest { met_other_writer, ..request };
+        *file.committed.lock() = attr;
+        *file.last_request.lock() = LeaseRequest { met_other_writer, ..request };
         Ok(())
     }
 

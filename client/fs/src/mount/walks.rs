@@ -7,8 +7,9 @@ use mooseng_core::env::timeout;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Caller, DirEntry, FileKind, Query};
 use mooseng_core::probe;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Max entries of a directory that is listed ahead. A walk among larger ones pauses its prefetch.
@@ -44,7 +45,7 @@ impl TreeWalks {
     }
 
     fn lock(&self) -> MutexGuard<'_, WalkState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,11 +4,12 @@ use super::{Session, SessionShared};
 use crate::error::ClientError;
 use mooseng_core::env::sleep;
 use mooseng_core::id::InodeId;
+use mooseng_core::sync::MutexGuard;
 use mooseng_core::time::Instant;
 use mooseng_net::proto::metadata as wire;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 const REPORT_PAUSE: Duration = Duration::from_secs(1);
@@ -39,11 +40,11 @@ impl Session {
     /// Adds a directory of lost+found to the description. Returns false if it is there, or the client has none.
     pub(crate) fn add_lost_and_found(&self, directory: InodeId, path: &str) -> bool {
         self.shared.config.client.is_some()
-            && self.shared.lost_and_found().insert(directory, path.into()).is_none()
+            && self.shared.lost_and_found.lock().insert(directory, path.into()).is_none()
     }
 
     pub(crate) fn remove_lost_and_found(&self, directory: InodeId) {
-        self.shared.lost_and_found().remove(&directory);
+        self.shared.lost_and_found.lock().remove(&directory);
     }
 
     /// The flag that reports a write-back without progress. Successors share it.
@@ -73,7 +74,7 @@ impl SessionShared {
 
     fn description(&self) -> Option<wire::ClientInfo> {
         let mut client = self.config.client.clone()?;
-        client.lost_and_found = self.lost_and_found().values().cloned().collect();
+        client.lost_and_found = self.lost_and_found.lock().values().cloned().collect();
         client.is_stalled = self.is_stalled.load(Ordering::Relaxed);
         client.open_files = self.cache_owner.is_some().then(|| self.holds().report());
         Some(client)
@@ -84,9 +85,5 @@ impl SessionShared {
         let mut client = self.description()?;
         client.open_files = client.open_files.as_ref().map(wire::OpenFiles::without_lists);
         Some(client)
-    }
-
-    fn lost_and_found(&self) -> MutexGuard<'_, BTreeMap<InodeId, String>> {
-        self.lost_and_found.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -16,12 +16,13 @@ use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Query, Refusal};
 use mooseng_core::plant;
+use mooseng_core::sync::Mutex;
 use mooseng_net::convert::{put_group, write_caller};
 use mooseng_net::proto::metadata::{self as wire, hold_request::What};
 use mooseng_net::proto::namespace as proto;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Max consecutive rounds of updates to the leader.

@@ -11,12 +11,12 @@ use mooseng_core::export::Export;
 use mooseng_core::history::View;
 use mooseng_core::id::{InodeId, ServerId, SliceId};
 use mooseng_core::namespace::{Caller, Op};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_net::convert::put_group;
 use mooseng_net::proto::exports::{ExportsClient, GetCapabilityRequest, Proofs};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Max entries in each generation of a table. The kernel looks a name up again if its tag is gone.
 const FILES_MAX: usize = 1 << 19;
@@ -73,7 +73,7 @@ pub(crate) struct ProofStore {
 
 impl ProofStore {
     fn lock(&self) -> MutexGuard<'_, Tables> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tables.lock()
     }
 
     fn is_used(&self) -> bool {

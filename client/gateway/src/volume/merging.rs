@@ -12,12 +12,12 @@ use mooseng_core::codec::Field;
 use mooseng_core::extent::COMMIT_SLICES_MAX;
 use mooseng_core::id::{InodeId, RegionId};
 use mooseng_core::plant;
+use mooseng_core::sync::Mutex;
 use mooseng_volume::{
     BATCH_BYTES_MAX, BATCH_CHANGES_MAX, Batch, ByteRange, Change, ChangeId, Effect, MemberStatus, Mode,
     Payload, RequestId, Source, Stored, Vector, Version, VolumeCommand, VolumeError,
 };
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 
 /// Max payload bytes of one log entry. They are in memory at once.
 const ENTRY_PAYLOAD_BYTES_MAX: u64 = 32 << 20;

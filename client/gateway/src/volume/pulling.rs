@@ -15,11 +15,11 @@ use futures::stream::{FuturesOrdered, FuturesUnordered, Peekable};
 use futures::{FutureExt, SinkExt, StreamExt};
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::id::RegionId;
+use mooseng_core::sync::Mutex;
 use mooseng_volume::{MemberStatus, Mode, PeerCall, PeerReply, Phase, Progress, VolumeError};
 use std::collections::BTreeSet;
 use std::future::pending;
 use std::pin::Pin;
-use std::sync::Mutex;
 
 /// Pulls in flight in one stream.
 const DEPTH: usize = 8;

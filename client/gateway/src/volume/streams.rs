@@ -12,12 +12,13 @@ use futures::stream::{self, StreamExt};
 use mooseng_core::env::timeout;
 use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::id::RegionId;
+use mooseng_core::sync::Mutex;
 use mooseng_volume::{
     Batch, ChangeId, Mode, PeerReply, Progress, Source, Vector, Version, VolumeError, VolumeQuery,
     VolumeReply, Work,
 };
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Max streams of one region. A further one replaces the oldest.

@@ -12,9 +12,9 @@ use mooseng_core::class::FileClass;
 use mooseng_core::extent::{FileExtent, GRANT_MAX, SliceInfo};
 use mooseng_core::id::{InodeId, SessionId, SliceId};
 use mooseng_core::namespace::Op;
+use mooseng_core::sync::Mutex;
 use mooseng_volume::{ByteRange, Progress, Stored, VolumeCommand, VolumeQuery, VolumeReply, VolumeRequest};
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
 /// It divides the size of a chunk, so no extent crosses the border of one.

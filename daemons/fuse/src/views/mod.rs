@@ -19,9 +19,10 @@ use futures::FutureExt;
 use mooseng_client::mount::{FsError, ViewFile};
 use mooseng_core::history::View;
 use mooseng_core::namespace::{Attr, Caller, FileKind, Refusal};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use nodes::{Known, Node, Nodes, Role};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) const TRASH: &str = "trash";
@@ -51,7 +52,7 @@ impl Views {
     }
 
     fn lock(&self) -> MutexGuard<'_, Tables> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

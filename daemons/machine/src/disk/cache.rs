@@ -6,12 +6,13 @@
 use super::{DIRECTORY_MODE, IO_THREADS_MAX, RealDisk, Root, SyncFailures, descriptor_path, lock_within};
 use crate::pool::ThreadPool;
 use mooseng_core::env::{self, Disk, DiskError, DiskSpace, OpenMode, async_trait};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use rustix::fs::{Mode, OFlags};
 use std::fs::{DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Max processes with one path. The second uses `PATH.2`, and so on.
@@ -38,12 +39,8 @@ impl CacheDisk {
         Self { location, root: Mutex::default(), pool: ThreadPool::new(IO_THREADS_MAX) }
     }
 
-    fn root(&self) -> MutexGuard<'_, Option<Arc<Root>>> {
-        self.root.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn current(&self) -> RealDisk {
-        RealDisk { root: self.root().clone(), pool: self.pool.clone() }
+        RealDisk { root: self.root.lock().clone(), pool: self.pool.clone() }
     }
 }
 
@@ -100,7 +97,7 @@ impl Disk for CacheDisk {
         let location = self.location.clone();
         let earlier = self.current().root;
         let opened = self.pool.run(move || location.open(earlier.as_ref())).await;
-        *self.root() = opened.as_ref().ok().cloned();
+        *self.root.lock() = opened.as_ref().ok().cloned();
         opened.map_err(|error| DiskError::Io {
             path: self.location.path.display().to_string(),
             what: error.to_string(),

@@ -6,10 +6,11 @@
 use super::{RealDisk, Root};
 use crate::{StartError, removal};
 use futures::future::{BoxFuture, pending};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use rustix::fs::{FlockOperation, flock};
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 /// How long an ending process waits for the calls of its disks, and a new one for its locks.
@@ -28,7 +29,7 @@ struct GateState {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 impl Gate {

@@ -19,6 +19,7 @@ use file::FileInner;
 use host::{Gate, unless_released};
 use mooseng_core::env::{self, Disk, DiskError, DiskSpace, OpenMode, async_trait};
 use mooseng_core::random::mix;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use rustix::fs::{FlockOperation, Mode, OFlags, fdatasync, flock, fstatvfs, fsync};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
@@ -26,7 +27,7 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Max concurrent blocking calls.
@@ -63,7 +64,7 @@ struct SyncFailures(Mutex<BTreeMap<u64, String>>);
 
 impl SyncFailures {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Clears the failure for the inode of a newly created file or directory.
@@ -195,9 +196,7 @@ impl Root {
     /// Closes an entry of the directory to other users at its first use: a copy from another disk may have any mode.
     /// The directory itself keeps its mode, because an operator may have named a wrong one, such as /var.
     fn protect(&self, name: &str) {
-        if self.is_read_only
-            || !self.protected.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned())
-        {
+        if self.is_read_only || !self.protected.lock().insert(name.to_owned()) {
             return;
         }
         let path = self.path.join(name);

@@ -2,7 +2,8 @@
 //! longer than reading a frame into existing memory.
 
 use bytes::BytesMut;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use mooseng_core::sync::{Mutex, MutexGuard};
+use std::sync::Arc;
 
 /// 1 MiB of data, plus space for the header.
 pub(super) const BUFFER_BYTES: usize = (1 << 20) + (64 << 10);
@@ -17,7 +18,7 @@ pub(super) struct Buffers(Arc<Mutex<Vec<BytesMut>>>);
 
 impl Buffers {
     fn lock(&self) -> MutexGuard<'_, Vec<BytesMut>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// An empty buffer of at least [`BUFFER_BYTES`].

@@ -14,10 +14,11 @@ use super::{Halves, Streams};
 use crate::tls::Keyring;
 use aws_lc_rs::digest::{SHA256, digest};
 use mooseng_core::identity::{Claims, Fingerprint};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, Join, ReadBuf};
@@ -128,7 +129,7 @@ pub(super) async fn accept<S: Streams>(
 
 impl<S: Streams> Shared<S> {
     fn lock(&self) -> MutexGuard<'_, TlsStream<Joined<S>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn abort(&self) {

@@ -16,6 +16,7 @@ use mooseng_core::identity::{
     Certificate, Claims, Credential, Fingerprint, ForeignRegion, IdentityError, Role, Trust,
     TrustedAuthorities,
 };
+use mooseng_core::sync::Mutex;
 use refusals::Refusals;
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, aws_lc_rs, ring};
@@ -24,7 +25,7 @@ use rustls::server::NoServerSessionStorage;
 use rustls::{AlertDescription, CertificateError, ClientConfig, CommonState, ServerConfig};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use verifier::Verifier;
@@ -116,7 +117,7 @@ impl Keyring {
         let (claims, verifier) = Verifier::of_member(credential, self.authorities.clone())?;
         let adopted = Adopted::new(credential, claims, Arc::new(verifier))
             .map_err(|_| IdentityError::new("the key is damaged, or does not belong to the certificate"))?;
-        *self.adopted.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(adopted));
+        *self.adopted.lock() = Some(Arc::new(adopted));
         self.authorities.replace(&credential.authorities);
         Ok(())
     }
@@ -131,7 +132,7 @@ impl Keyring {
     }
 
     fn current(&self) -> io::Result<Arc<Adopted>> {
-        let adopted = self.adopted.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let adopted = self.adopted.lock().clone();
         adopted.ok_or_else(|| io::Error::other("this process has no credential"))
     }
 

@@ -1,10 +1,11 @@
 //! Logs refused handshakes. Any stranger can cause one, so the rate of lines is limited.
 
 use crate::log::{Log, LogLevel};
+use mooseng_core::sync::Mutex;
 use rustls::{CertificateError, Error};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// Min time between two lines.
@@ -29,7 +30,7 @@ impl Refusals {
     /// A peer that only closes its connection, as a port check does, gets no line.
     fn line(&self, peer: SocketAddr, error: &io::Error, now: Instant) -> Option<String> {
         let error = error.get_ref()?.downcast_ref::<Error>()?;
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         if let Some((time, skipped)) = last.as_mut()
             && now.duration_since(*time) < INTERVAL
         {

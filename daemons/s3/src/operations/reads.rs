@@ -8,10 +8,10 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
 use hyper::HeaderMap;
+use mooseng_core::sync::Mutex;
 use mooseng_objects::{ByteRange, Error, ObjectInfo, Objects};
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
-use std::sync::{Mutex, PoisonError};
 
 pub(super) fn byte_range(range: Range) -> ByteRange {
     match range {
@@ -171,7 +171,5 @@ fn shareable(
     pieces: BoxStream<'static, Result<Bytes, Error>>,
 ) -> impl Stream<Item = Result<Bytes, Error>> + Sync {
     let mut pieces = Mutex::new(pieces);
-    stream::poll_fn(move |context| {
-        pieces.get_mut().unwrap_or_else(PoisonError::into_inner).poll_next_unpin(context)
-    })
+    stream::poll_fn(move |context| pieces.lock().poll_next_unpin(context))
 }

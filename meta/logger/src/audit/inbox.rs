@@ -8,11 +8,12 @@ use mooseng_core::capability::PrincipalId;
 use mooseng_core::id::InodeId;
 use mooseng_core::identity::Principal;
 use mooseng_core::plant;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::{Instant, WallTime};
 use mooseng_net::proto::audit::{AuditNote, NoteKind, NotePage, NotePosition, NotedName, NotesRequest};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// With this many lines waiting, further notes stay on the servers.
@@ -61,13 +62,13 @@ impl NoteInbox {
         let operators =
             BTreeMap::from_iter(texts.filter_map(|name| Some((hashed_name(name)?, name.to_owned()))));
         let needed = operators.values().cloned().collect();
-        *self.lock() =
+        *self.0.lock() =
             Some(Inbox { fetched: taken.clone(), taken, pages: VecDeque::new(), operators, needed });
     }
 
     /// What the next `ReadLog` asks for.
     pub fn request(&self) -> Option<NotesRequest> {
-        let inbox = self.lock();
+        let inbox = self.0.lock();
         let inbox = inbox.as_ref()?;
         let waiting: usize = inbox.pages.iter().map(|page| page.lines.len()).sum();
         (waiting < LINES_MAX).then(|| NotesRequest { positions: inbox.fetched.values().copied().collect() })
@@ -75,7 +76,7 @@ impl NoteInbox {
 
     /// Takes the reply to a [`Self::request`]. Returns whether the feed has something new.
     pub fn add(&self, asked: Option<NotesRequest>, page: Option<NotePage>, now: Instant) -> bool {
-        let mut inbox = self.lock();
+        let mut inbox = self.0.lock();
         let (Some(inbox), Some(asked), Some(page)) = (inbox.as_mut(), asked, page) else { return false };
         let Some(end) = page.end else { return false };
         let before = inbox.fetched.get(&end.server).copied();
@@ -100,7 +101,7 @@ impl NoteInbox {
 
     /// The log has only a hash of an operator that the cluster has no record of. The note of its session has the name.
     pub fn name_operators<'a>(&self, events: impl Iterator<Item = &'a mut Event>) {
-        let mut inbox = self.lock();
+        let mut inbox = self.0.lock();
         let Some(inbox) = inbox.as_mut() else { return };
         for principal in events.filter_map(|event| event.principal.as_mut()) {
             let Some(name) = inbox.operators.get(principal) else { continue };
@@ -112,7 +113,7 @@ impl NoteInbox {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.lock().as_ref().is_none_or(|inbox| inbox.pages.is_empty())
+        self.0.lock().as_ref().is_none_or(|inbox| inbox.pages.is_empty())
     }
 
     /// Gives the waiting lines their paths. Call it before later entries rename or remove the files.
@@ -122,7 +123,7 @@ impl NoteInbox {
             let parent = top.strip_suffix(b"/").unwrap_or(&top);
             Some(if named.name.is_empty() { top.clone() } else { [parent, b"/", &named.name].concat() })
         };
-        let mut inbox = self.lock();
+        let mut inbox = self.0.lock();
         for (event, names) in
             inbox.iter_mut().flat_map(|inbox| &mut inbox.pages).flat_map(|page| &mut page.lines)
         {
@@ -138,7 +139,7 @@ impl NoteInbox {
     /// The lines for a round, and the positions to store with it.
     pub fn take(&self, now: Instant, path_of: impl Fn(InodeId) -> Option<Vec<u8>>) -> (Vec<Event>, Value) {
         self.resolve(path_of);
-        let mut inbox = self.lock();
+        let mut inbox = self.0.lock();
         let Some(inbox) = inbox.as_mut() else { return (Vec::new(), Value::Null) };
         let is_ready = |page: &&Page| {
             now >= page.arrived + PATH_WAIT || page.lines.iter().all(|(_, names)| names.is_empty())
@@ -151,10 +152,6 @@ impl NoteInbox {
         }
         let text = |at: &NotePosition| format!("{:x}.{:x}.{:x}", at.server, at.run, at.next);
         (events, inbox.taken.values().map(text).chain(inbox.needed.iter().cloned()).collect())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Inbox>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

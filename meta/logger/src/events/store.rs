@@ -12,10 +12,11 @@ use futures::lock::Mutex as TaskMutex;
 use mooseng_core::age::ClockHistory;
 use mooseng_core::env::{DiskError, Env, File, OpenMode};
 use mooseng_core::random::Rng;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::WallTime;
 use serde_json::Value;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A longer file gets no further round. A restart reads the whole last file.
@@ -107,7 +108,7 @@ impl EventStore {
     }
 
     pub(super) fn synced(&self) -> MutexGuard<'_, Synced> {
-        self.synced.lock().unwrap_or_else(PoisonError::into_inner)
+        self.synced.lock()
     }
 
     /// What the last round was appended with.

@@ -3,12 +3,13 @@
 use super::round::PATH_BYTES_MAX;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{FileKind, NAME_BYTES_MAX};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_meta_state::State;
 use mooseng_meta_state::volumes::is_root;
 use mooseng_volume::Place;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// A directory, and a name in it.
 pub(super) type Link = (InodeId, Box<[u8]>);
@@ -61,13 +62,9 @@ impl Names {
         }
         // The root of a volume has entries before it gets a name, and after it has lost that.
         if kind == FileKind::Directory && ((source.is_some() && target.is_some()) || is_root(inode)) {
-            self.cut_paths().clear();
+            self.cut_paths.lock().clear();
         }
-        self.cut_paths().remove(&inode);
-    }
-
-    fn cut_paths(&self) -> MutexGuard<'_, BTreeMap<InodeId, Arc<[u8]>>> {
-        self.cut_paths.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cut_paths.lock().remove(&inode);
     }
 
     fn insert(&mut self, inode: InodeId, kind: FileKind, mut link: Link) {
@@ -113,7 +110,7 @@ impl Names {
     /// `None` for an inode without a name, and in a volume that is not attached. A path that is too long for a line
     /// is cut, but stays too long.
     pub(super) fn path(&self, inode: InodeId) -> Option<Vec<u8>> {
-        let mut cut_paths = self.cut_paths();
+        let mut cut_paths = self.cut_paths.lock();
         let mut links = Vec::new();
         let mut cut = None;
         for link in self.ascent(inode) {

@@ -2,8 +2,9 @@
 
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::plant;
+use mooseng_core::sync::Mutex;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 #[derive(Clone, Debug)]
 pub struct UncertainTail {
@@ -23,7 +24,7 @@ impl UncertainTail {
     /// Marks a group as resolved. Returns true if it was the last. Idempotent: a group resolves the tail when
     /// it has caught up, and again if it is fenced later and rejoins.
     pub fn resolve(&self, group: GroupId) -> bool {
-        let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut groups = self.groups.lock();
         let removed = groups.remove(&group);
         removed && plant!("first-group-resolves-shared-tail", groups.is_empty(), true)
     }

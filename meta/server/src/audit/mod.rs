@@ -19,11 +19,12 @@ use mooseng_core::id::{ServerId, SessionId};
 use mooseng_core::identity::Role;
 use mooseng_core::namespace::{Outcome, Refusal};
 use mooseng_core::random::Rng;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_meta_service::exports::Requester;
 use mooseng_net::proto::audit::{AuditNote, NoteKind, NotePage, NotePosition, NotesRequest};
 use mooseng_net::rpc::Call;
 use ring::NoteRing;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The file with the next note's number (8 bytes) and its CRC (4). It is never synced.
@@ -55,7 +56,7 @@ impl Notes {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 fn encode_counter(next: u64) -> Bytes {

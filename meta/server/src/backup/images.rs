@@ -4,11 +4,12 @@
 //! plus the tree nodes that the group has changed since it was opened.
 
 use bytes::Bytes;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::image::ImageChunks;
 use mooseng_meta_state::{CommitRecord, Field, State, StateTable};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Max open images of one group.

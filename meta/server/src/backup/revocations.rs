@@ -8,13 +8,13 @@ use bytes::Bytes;
 use mooseng_core::capability::{Key, PrincipalId};
 use mooseng_core::event::Event;
 use mooseng_core::identity::Principal;
+use mooseng_core::sync::Mutex;
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::exports::ExportCommand;
 use mooseng_meta_state::hosts::HostCommand;
 use mooseng_net::proto::cluster::{ExportRevocation, Revocations};
 use mooseng_net::rpc::{REVOKED_EXPORTS_MAX, Status};
-use std::sync::{Mutex, PoisonError};
 
 fn keyed_hash(root: &State, principals: &[String]) -> Option<blake3::Hash> {
     let key = blake3::derive_key("mooseng revocations", &root.hosts.authority()?.sealed_key);
@@ -44,7 +44,7 @@ impl TaggedExports {
     pub(crate) fn of(&self, root: &State) -> Vec<ExportRevocation> {
         let Some(key) = root.exports.keys().map(|keys| keys.tag_key) else { return Vec::new() };
         let revoked = || root.exports.revoked_principals().take(REVOKED_EXPORTS_MAX);
-        let (last_key, list) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (last_key, list) = &mut *self.0.lock();
         if *last_key != Some(key) || revoked().ne(list.iter().map(|export| PrincipalId(export.principal))) {
             *last_key = Some(key);
             *list = revoked()

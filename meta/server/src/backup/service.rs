@@ -26,7 +26,7 @@ use mooseng_net::proto::backup::{
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 impl BackupService {
     pub(crate) async fn close_idle_images(&self, group: GroupId) {
@@ -220,7 +220,7 @@ impl Backup for BackupService {
         let reader = tables.images().get(request.image, env.clock().now());
         let reader = reader.ok_or_else(|| Status::new(Code::NotHere, "image: not open on this server"))?;
         let read = move || {
-            let mut reader = reader.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut reader = reader.lock();
             if request.commit_records {
                 Some((reader.commit_records(), false))
             } else {

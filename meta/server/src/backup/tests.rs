@@ -195,7 +195,7 @@ fn only_the_latest_chunk_can_be_read_again() {
     let (mut state, _) = with_file();
     (0..10).for_each(|number| _ = create(&mut state, InodeId::ROOT, &number.to_string()));
     let reader = ImageReader::new(state.clone(), CHUNK_BYTES_MIN);
-    let (mut reader, mut chunks) = (reader.lock().unwrap(), Vec::new());
+    let (mut reader, mut chunks) = (reader.lock(), Vec::new());
     for ordinal in 0.. {
         assert_eq!(reader.read(ordinal + 1), None);
         let (chunk, last) = reader.read(ordinal).unwrap();

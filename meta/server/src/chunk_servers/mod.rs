@@ -31,7 +31,6 @@ use mooseng_net::proto::cluster::{
     ChunkServersReply, ChunkServersRequest, NextJobReply, NextJobRequest, SlicesStatus,
 };
 use mooseng_net::rpc::{Call, Status};
-use std::sync::PoisonError;
 
 impl Leaders {
     /// Returns the root group's state if this server leads it. Only that leader receives heartbeats.
@@ -179,7 +178,7 @@ impl MetaServer {
         let classes = self.tables(group).with_registry(|registry| registry.classes.clone());
         let known_keys = self.keyring();
         let plan = move || {
-            let mut planner = planner.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut planner = planner.lock();
             planner.lead(term);
             planner.follow(classes, &known_keys.keys);
             planner.finished(request.finished);
@@ -192,14 +191,12 @@ impl MetaServer {
             && self.locations.locate(extents, extents.len(), slices).await.is_err()
         {
             // Other jobs must not wait for a silent lender.
-            self.tables(group).planner.lock().unwrap_or_else(PoisonError::into_inner).finished(*number);
+            self.tables(group).planner.lock().finished(*number);
             job = None;
         }
-        job = job.and_then(|job| {
-            self.tables(group).planner.lock().unwrap_or_else(PoisonError::into_inner).omit_erased(job)
-        });
+        job = job.and_then(|job| self.tables(group).planner.lock().omit_erased(job));
         if let Some(locked) = job.take_if(|job| self.keys.open_job(&state_copy, job).is_err()) {
-            self.tables(group).planner.lock().unwrap_or_else(PoisonError::into_inner).finished(locked.number);
+            self.tables(group).planner.lock().finished(locked.number);
         }
         // A worker's new slices must be as redundant as the old ones. Lost parts do not count.
         self.tables(group).with_registry(|registry| {

@@ -10,12 +10,13 @@ use mooseng_core::env::{sleep, timeout_at};
 use mooseng_core::export::Export;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Name, Refusal};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_meta_service::exports::Requester;
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, GroupCommand};
 use mooseng_meta_state::exports::reach::{Climb, ClimbEnd, REACH_LIFETIME, ReachCache, Undecided};
 use mooseng_meta_state::exports::residence::{MoveTime, Residence};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use mooseng_net::rpc::Status;
 use std::time::Duration;
@@ -92,10 +93,6 @@ pub(crate) struct Reach {
 }
 
 impl Reach {
-    fn reach_cache(&self) -> MutexGuard<'_, ReachCache> {
-        self.reach_cache.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sends a request to a group. Repeats it until the gate knows enough of the other groups to decide.
     pub(crate) async fn until_decided<R: Clone, T, F: Future<Output = Result<T, Status>>>(
         &self,
@@ -107,7 +104,7 @@ impl Reach {
             return send(request).await;
         };
         let now = self.now();
-        requester.verdicts().remembered = Some(self.reach_cache().of(requester.id, now));
+        requester.verdicts().remembered = Some(self.reach_cache.lock().of(requester.id, now));
         requester.verdicts().until = Some(now + REACH_LIFETIME);
         for attempts_left in (0..ATTEMPTS_MAX).rev() {
             let reply = send(request.clone()).await;
@@ -156,8 +153,8 @@ impl Reach {
         mut residence: Residence,
     ) -> Result<MoveTime, Status> {
         let principal = PrincipalId::of(&export.principal);
-        let known = self.reach_cache().of(principal, self.now());
-        if let Some(since) = self.reach_cache().residence(principal, residence.directory) {
+        let known = self.reach_cache.lock().of(principal, self.now());
+        if let Some(since) = self.reach_cache.lock().residence(principal, residence.directory) {
             return Ok(since);
         }
         let mut waits = 0;
@@ -175,7 +172,7 @@ impl Reach {
             }
             residence = next;
         }
-        self.reach_cache().add_residence(principal, &known, residence.directory, residence.since);
+        self.reach_cache.lock().add_residence(principal, &known, residence.directory, residence.since);
         Ok(residence.since)
     }
 
@@ -187,7 +184,7 @@ impl Reach {
         mut group: GroupId,
     ) -> Result<Result<(), Refusal>, Status> {
         let principal = PrincipalId::of(&export.principal);
-        let known = self.reach_cache().of(principal, self.now());
+        let known = self.reach_cache.lock().of(principal, self.now());
         let (mut passed, mut is_closed, mut waits) = (Vec::new(), false, 0);
         while !known.contains(at) {
             let climb =
@@ -216,7 +213,7 @@ impl Reach {
         if is_closed {
             return Ok(Err(Refusal::AccessDenied));
         }
-        self.reach_cache().add(principal, &known, passed);
+        self.reach_cache.lock().add(principal, &known, passed);
         Ok(Ok(()))
     }
 }

@@ -27,7 +27,7 @@ use mooseng_net::proto::exports::{
     ListSecretsReply, Proofs, RevokeExportReply, RevokeExportRequest, ServerKeys,
 };
 use mooseng_net::rpc::{Call, Code, Status};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Max exports in one reply. Each may have a path of 4 KiB.
@@ -84,7 +84,7 @@ impl MetaServer {
     fn rotate_keys_if_due(&self, handle: &FileServiceHandle, state: &State) {
         let Some(length) = self.config.key_epoch else { return };
         let (epoch, now) = (state.exports.keys().map_or(0, |keys| keys.epoch), self.now());
-        let mut rotation = self.rotation.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rotation = self.rotation.lock();
         if epoch > rotation.epoch {
             *rotation = Rotation { epoch, due: now + length };
         } else if now >= rotation.due {

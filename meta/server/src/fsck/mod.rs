@@ -23,6 +23,7 @@ use futures::stream::{self, StreamExt};
 use mooseng_core::env::Address;
 use mooseng_core::id::{GroupId, PartId, SLOTS, ServerId, SliceId, Slot};
 use mooseng_core::namespace::SliceInfo;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::{plant, probe};
 use mooseng_meta_state::{CrossCheck, SlotSet, State, defects};
 use mooseng_net::convert;
@@ -31,7 +32,6 @@ use mooseng_net::proto::backup::ImageInfo;
 use mooseng_net::proto::chunk::{ChunkClient, InventoryRequest, PartName, ReportBadRequest};
 use parts::PartTable;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Max slices per query to the leader.
 pub(crate) const SLICES_MAX: usize = 256;
@@ -242,11 +242,11 @@ impl PartCheck<'_> {
     }
 
     fn table(&self) -> MutexGuard<'_, PartTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     fn silent(&self) -> MutexGuard<'_, BTreeSet<ServerId>> {
-        self.silent.lock().unwrap_or_else(PoisonError::into_inner)
+        self.silent.lock()
     }
 
     fn client(&self, server: ServerId) -> Option<ChunkClient> {

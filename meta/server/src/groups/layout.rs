@@ -18,6 +18,7 @@ use crate::upgrade::{Survey, UpgradeService, group_survey};
 use futures::future::{Either, select};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ServerId, SessionId};
+use mooseng_core::sync::Mutex;
 use mooseng_meta_raft::Members;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::{GROUPS_MAX, LayoutCommand, State};
@@ -30,7 +31,7 @@ use mooseng_net::proto::upgrade::GroupSurvey;
 use mooseng_net::rpc::{Call, Status};
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 fn no_such_group(group: GroupId) -> Status {
     Status::invalid(format!("group: there is no group {}; see `mooseng group ls`", group.0))

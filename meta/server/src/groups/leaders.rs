@@ -11,6 +11,7 @@ use crate::tables::LeaderTables;
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{GroupId, ServerId, Slot};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::{Instant, WallTime};
 use mooseng_meta_maintenance::group_balance::SlotLoads;
 use mooseng_meta_maintenance::registry::Registry;
@@ -22,7 +23,7 @@ use mooseng_net::rpc::{CallError, Channels, Code, Status};
 use mooseng_net::slot_map::listed_slots;
 use mooseng_storage::Identity;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Max groups that are asked at once.

@@ -10,6 +10,7 @@ use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::{GroupId, InodeId, ServerId};
 use mooseng_core::plant;
 use mooseng_core::slot_table::Ownership;
+use mooseng_core::sync::MutexGuard;
 use mooseng_meta_maintenance::trash::{GroupTrash, is_deleting};
 use mooseng_meta_raft::quiescence::Presence;
 use mooseng_meta_state::quota::Restrictions;
@@ -18,7 +19,7 @@ use mooseng_net::convert;
 use mooseng_net::proto::groups::{GroupReport, GroupReports, GroupsClient, ReplicaPresence, ServerHeartbeat};
 use mooseng_net::slot_map::put_line;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Max reports in one message, and max slot moves.
 const REPORTS_MAX: usize = 64;
@@ -62,7 +63,7 @@ pub(super) async fn send_heartbeats(server: Arc<MetaServer>) {
 
 impl Leaders {
     pub(crate) fn addresses(&self) -> MutexGuard<'_, BTreeMap<ServerId, Address>> {
-        self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.addresses.lock()
     }
 
     /// The running server that claims to lead a group other than the root.

@@ -3,6 +3,7 @@
 use crate::MetaServer;
 use bytes::Bytes;
 use mooseng_core::identity::{Claims, Role};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_meta_state::hosts::{self, Grant, HostCommand};
 use mooseng_meta_state::{LOCATION_BYTES_MAX, State};
@@ -14,7 +15,7 @@ use mooseng_net::proto::telemetry::{
     RedeemSignInRequest,
 };
 use mooseng_net::rpc::{Call, Code, Status};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Every process reports to each of them.
@@ -39,10 +40,6 @@ struct Announcement {
 impl ConsolesService {
     pub(crate) fn new(server: Arc<MetaServer>) -> Self {
         Self { server, announcements: Arc::default() }
-    }
-
-    fn announcements(&self) -> MutexGuard<'_, Vec<Announcement>> {
-        self.announcements.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -87,7 +84,7 @@ impl Consoles for ConsolesService {
         let sender = call.claims()?.clone();
         let end = self.server.now() + ANNOUNCEMENT_LIFETIME;
         {
-            let mut announcements = self.announcements();
+            let mut announcements = self.announcements.lock();
             announcements.retain(|other| other.console.address != console.address);
             announcements.insert(0, Announcement { console, sender, end });
             announcements.truncate(CONSOLES_MAX);
@@ -99,7 +96,7 @@ impl Consoles for ConsolesService {
 
     async fn list_consoles(&self, _: Call, _: ListConsolesRequest) -> Result<ListConsolesReply, Status> {
         let now = self.server.now();
-        let mut announcements = self.announcements();
+        let mut announcements = self.announcements.lock();
         announcements.retain(|one| now < one.end && !self.server.admission.revoked.contains(&one.sender));
         Ok(ListConsolesReply { consoles: announcements.iter().map(|one| one.console.clone()).collect() })
     }

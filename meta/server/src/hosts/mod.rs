@@ -23,6 +23,7 @@ use mooseng_core::capability::PrincipalId;
 use mooseng_core::env::Secrets;
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{Certificate, Claims, IdentityError, Principal, Role};
+use mooseng_core::sync::Mutex;
 use mooseng_core::{plant, probe};
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, Reply};
@@ -38,7 +39,7 @@ use mooseng_net::proto::hosts::{
     SaveMasterKeyReply, SaveMasterKeyRequest, WallClockReply, WallClockRequest, revoke_identity_request,
 };
 use mooseng_net::rpc::{Call, Code, Status};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// Max hosts in one reply.
 const PAGE_HOSTS_MAX: usize = 64;
@@ -81,7 +82,7 @@ impl HostsService {
     }
 
     pub(crate) fn with_rng<T>(&self, access: impl FnOnce(&mut Secrets) -> T) -> T {
-        access(&mut self.rng.lock().unwrap_or_else(PoisonError::into_inner))
+        access(&mut self.rng.lock())
     }
 }
 

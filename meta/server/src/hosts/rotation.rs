@@ -8,6 +8,7 @@ use mooseng_core::env::{async_trait, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::identity::{MasterKey, Principal};
 use mooseng_core::probe;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_state::State;
 use mooseng_meta_state::hosts::{HostCommand, RotationProgress, RotationStage};
@@ -17,7 +18,7 @@ use mooseng_net::proto::hosts::{
 };
 use mooseng_net::rpc::{Code, Status};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 const PAUSE: Duration = Duration::from_millis(500);
@@ -49,7 +50,7 @@ pub(crate) struct AuthorityState {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 impl AuthorityState {

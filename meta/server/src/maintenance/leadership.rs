@@ -7,13 +7,14 @@ use crate::MetaServer;
 use crate::chunk_servers::leads;
 use futures::lock::Mutex as TaskLock;
 use mooseng_core::id::{GroupId, SliceId};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_meta_maintenance::buckets::ListingSchedule;
 use mooseng_meta_maintenance::compaction::ReadHistory;
 use mooseng_meta_maintenance::inventory::{Schedule, StrayQueue};
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_state::State;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 pub(super) struct Leadership {
     pub(super) server: Arc<MetaServer>,
@@ -55,7 +56,7 @@ impl Leadership {
     }
 
     pub(super) fn queues(&self) -> MutexGuard<'_, Queues> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queues.lock()
     }
 
     /// A round on the current state. `None` if the term is over, or the group is too busy.

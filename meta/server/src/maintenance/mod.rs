@@ -35,7 +35,7 @@ use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, ModeChange};
 use mooseng_net::convert::PARTS_MAX;
 use mooseng_net::proto::chunk::{ChunkClient, DeletePartsRequest, PartName, RebuildMark};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The pause between the rounds of a task that has more work.
@@ -140,7 +140,7 @@ pub(super) async fn run(server: Arc<MetaServer>, group: GroupId) {
         if cursor.take_if(|cursor| !leads(&view) || cursor.leadership.term != term).is_some() {
             tables.with_progress(|progress| *progress = MaintenanceProgress::default());
             *tables.stages() = StageTable::default();
-            *tables.tolerance.lock().unwrap_or_else(PoisonError::into_inner) = Default::default();
+            *tables.tolerance.lock() = Default::default();
         }
         if !leads(&view) {
             continue;

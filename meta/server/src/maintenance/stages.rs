@@ -12,7 +12,6 @@ use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::{ClassCommand, CommandKind};
 use std::collections::BTreeSet;
-use std::sync::PoisonError;
 
 /// Max slices whose reads one round handles. A lost read at worst lets a slice move on early.
 const READS_MAX: usize = 16_384;
@@ -74,8 +73,7 @@ impl MaintenanceRound<'_> {
         access: impl FnOnce(&mut Planner, &State) -> T + Send + 'static,
     ) -> T {
         let planner = self.tables.planner.clone();
-        self.compute(move |state| access(&mut planner.lock().unwrap_or_else(PoisonError::into_inner), state))
-            .await
+        self.compute(move |state| access(&mut planner.lock(), state)).await
     }
 
     /// Brings the planner up to date. Returns the time by which slices age.

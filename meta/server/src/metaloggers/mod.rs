@@ -8,6 +8,7 @@ use announcements::Announcements;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::GroupId;
 use mooseng_core::identity::Principal;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_meta_state::State;
 use mooseng_meta_state::hosts::HostCommand;
@@ -17,8 +18,8 @@ use mooseng_net::proto::metalogger::{
     MetaloggerStatus, Metaloggers, ReadLogReply, ReadLogRequest,
 };
 use mooseng_net::rpc::{Call, Status};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 const TIDY_PAUSE: Duration = Duration::from_secs(1);
@@ -36,7 +37,7 @@ impl MetaloggerState {
     }
 
     fn announcements(&self) -> MutexGuard<'_, Announcements> {
-        self.announcements.lock().unwrap_or_else(PoisonError::into_inner)
+        self.announcements.lock()
     }
 }
 

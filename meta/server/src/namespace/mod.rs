@@ -34,7 +34,7 @@ use mooseng_net::proto::metadata::{
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use mooseng_net::slot_map::wrong_group;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Clone)]
@@ -447,7 +447,7 @@ impl Metadata for MetadataService {
                     .await?;
                 let now = self.server.now();
                 let planner = &self.server.tables(convert::group(request.group)).planner;
-                planner.lock().unwrap_or_else(PoisonError::into_inner).demand(inode, offset, now);
+                planner.lock().demand(inode, offset, now);
                 Err(Status::overloaded(
                     "a chunk server must first copy the data out of a slice with other data",
                 ))

@@ -6,12 +6,13 @@ pub(crate) mod rejoin;
 pub(crate) mod supervisor;
 
 use mooseng_core::id::{GroupId, ReplicaId};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_net::rpc::{Code, Status};
 use mooseng_storage::{Manifest, SnapshotReader};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// A snapshot that is kept open while peers fetch it.
 pub(super) type OpenSnapshot = Arc<(SnapshotReader, Manifest)>;
@@ -44,11 +45,11 @@ impl ReplicaTable {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, HostedReplica>> {
-        self.replicas.lock().unwrap_or_else(PoisonError::into_inner)
+        self.replicas.lock()
     }
 
     fn snapshots(&self) -> MutexGuard<'_, BTreeMap<GroupId, OpenSnapshot>> {
-        self.snapshots.lock().unwrap_or_else(PoisonError::into_inner)
+        self.snapshots.lock()
     }
 
     pub(super) fn set(&self, group: GroupId, replica: HostedReplica) {

@@ -11,13 +11,13 @@ use futures::future::{join, join_all};
 use mooseng_core::env::sleep;
 use mooseng_core::history::{Snapshot, SnapshotNumber};
 use mooseng_core::id::{GroupId, InodeId, VolumeId};
+use mooseng_core::sync::MutexGuard;
 use mooseng_core::time::Instant;
 use mooseng_core::{limit, probe};
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_state::snapshots::{Catalog, Obstacle, SnapshotCommand, SnapshotRecord, SnapshotRequest};
 use mooseng_meta_state::{Removal, State};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Max snapshots of one attempt, and how many of their commits are in flight.
@@ -121,7 +121,7 @@ fn interrupted() -> Failure {
 
 impl HistoryService {
     pub(super) fn snapshot_queue(&self) -> MutexGuard<'_, SnapshotQueue> {
-        self.snapshot_queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.snapshot_queue.lock()
     }
 
     /// Joins the next attempt. If the future is dropped before that begins, no snapshot is taken.

@@ -9,6 +9,7 @@ use mooseng_core::env::timeout;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::limit;
 use mooseng_core::schedule::Schedule;
+use mooseng_core::sync::MutexGuard;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::State;
 use mooseng_meta_state::snapshots::{
@@ -20,7 +21,6 @@ use mooseng_net::proto::history::{
 };
 use mooseng_net::rpc::Status;
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 const PAGE_SCHEDULES_MAX: usize = 32;
@@ -55,7 +55,7 @@ async fn attempt(history: HistoryService, request: SnapshotRequest) {
     let failure = history.take_snapshot(request).await.err();
     let retry_at = history.now() + failure.as_ref().map(retry_pause).unwrap_or_default();
     let found = timeout(&history.env, ROOTS_WAIT_MAX, Box::pin(history.directory_at(&path))).await;
-    let mut attempts = history.scheduled_attempts();
+    let mut attempts = history.scheduled_attempts.lock();
     let last = attempts.entry(root).or_default();
     let is_displaced = match found {
         Ok(Ok(found)) => found.is_some_and(|directory| directory != root),
@@ -71,10 +71,6 @@ struct Selection {
 }
 
 impl HistoryService {
-    fn scheduled_attempts(&self) -> MutexGuard<'_, ScheduledAttempts> {
-        self.scheduled_attempts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     async fn directory_at(&self, path: &SnapshotRoot) -> Result<Option<InodeId>, Status> {
         let (_, _, state) = self.confirmed(GroupId::ROOT).await?;
         Ok(self.resolve_root(&state, path).await?.map(|(directory, _)| directory))
@@ -82,7 +78,7 @@ impl HistoryService {
 
     pub(crate) fn missed_schedules(&self, catalog: &Catalog) -> usize {
         let now = self.wall();
-        let attempts = self.scheduled_attempts();
+        let attempts = self.scheduled_attempts.lock();
         let is_displaced = |root| attempts.get(&root).is_some_and(|last| last.is_displaced);
         catalog.schedules().filter(|(root, _)| catalog.is_missed(*root, now) || is_displaced(*root)).count()
     }
@@ -91,7 +87,7 @@ impl HistoryService {
     pub(super) fn follow_schedules(&self, catalog: &Catalog) {
         let due = catalog.due_requests(self.wall());
         let due = BTreeMap::from_iter(due.map(|request| (request.root, request)));
-        let mut attempts = self.scheduled_attempts();
+        let mut attempts = self.scheduled_attempts.lock();
         attempts.retain(|root, last| {
             due.contains_key(root)
                 || last.is_displaced && catalog.schedules().any(|(other, _)| other == *root)
@@ -137,7 +133,7 @@ impl HistoryService {
                 let line = format!("the cluster has {SCHEDULES_MAX} schedules; use one for a common parent");
                 return Err(Status::invalid(line));
             }
-            self.scheduled_attempts().remove(&root);
+            self.scheduled_attempts.lock().remove(&root);
             ended.retain(|other| *other != root);
         }
         for root in ended {
@@ -186,7 +182,7 @@ impl HistoryService {
             keep: record.schedule.to_string(),
             due: record.due.0,
             missed: catalog.is_missed(root, self.wall()),
-            failure: self.scheduled_attempts().get(&root).and_then(|last| last.failure.as_ref()).map(
+            failure: self.scheduled_attempts.lock().get(&root).and_then(|last| last.failure.as_ref()).map(
                 |failure| match failure {
                     Failure::NoDirectory => ROOT_REMOVED.to_owned(),
                     failure => failure.to_string(),

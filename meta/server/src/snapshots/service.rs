@@ -13,6 +13,7 @@ use mooseng_core::export::PATH_BYTES_MAX;
 use mooseng_core::history::{Snapshot, SnapshotNumber};
 use mooseng_core::id::{GroupId, IdKind, InodeId};
 use mooseng_core::namespace::Name;
+use mooseng_core::sync::Mutex;
 use mooseng_core::{limit, plant};
 use mooseng_meta_maintenance::snapshots::ANSWER_BYTES_MAX;
 use mooseng_meta_state::snapshots::{Catalog, SnapshotCommand, SnapshotRequest};
@@ -27,7 +28,7 @@ use mooseng_net::proto::history::{
 };
 use mooseng_net::rpc::{Call, Status};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A page of snapshots ends once it has this size. Each takes at most `INFO_BYTES`, besides its name and path.

@@ -7,6 +7,7 @@ use crate::snapshots::HistoryService;
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::GroupId;
 use mooseng_core::limit;
+use mooseng_core::sync::MutexGuard;
 use mooseng_core::time::Instant;
 use mooseng_meta_maintenance::snapshots::{Ancestry, Case, SweepPlan};
 use mooseng_meta_raft::handle::Denied;
@@ -16,7 +17,7 @@ use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::snapshots::Catalog;
 use mooseng_meta_state::undo::{UndoCommand, UndoKey};
 use std::collections::BTreeMap;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Max records that share their questions to other groups.
@@ -38,7 +39,7 @@ pub(crate) struct SweepProgress {
 
 impl Leaders {
     fn sweep_progress(&self, group: GroupId) -> MutexGuard<'_, SweepProgress> {
-        self.tables(group).sweep.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tables(group).sweep.lock()
     }
 
     /// For how long this leader has had records to judge or to delete.

@@ -16,6 +16,7 @@ use mooseng_core::event::Event;
 use mooseng_core::id::GroupId;
 use mooseng_core::plant;
 use mooseng_core::random::Rng;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_meta_maintenance::upgrade::RestartPlanner;
 use mooseng_meta_raft::ambiguity::ReplicaHealth;
 use mooseng_meta_raft::handle::GroupView;
@@ -26,8 +27,8 @@ use mooseng_net::proto::upgrade::{
     UpgradeStatusReply, UpgradeStatusRequest,
 };
 use mooseng_net::rpc::{Call, Status};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// How long an operator's call waits for each server.
@@ -52,11 +53,11 @@ impl UpgradeState {
     }
 
     fn planner(&self) -> MutexGuard<'_, RestartPlanner> {
-        self.planner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.planner.lock()
     }
 
     fn obstacle(&self) -> MutexGuard<'_, String> {
-        self.obstacle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.obstacle.lock()
     }
 }
 

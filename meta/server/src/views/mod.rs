@@ -28,7 +28,7 @@ use mooseng_net::proto::views::{
 use mooseng_net::rpc::{Call, Status};
 use mooseng_net::slot_map::wrong_group;
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A call waits this long, and this often, for the catalog, a transaction or a slot. Then its client repeats it.
@@ -154,7 +154,7 @@ impl ViewReader {
 
     fn demand_separation(&self, group: GroupId, separation: Separation) -> Status {
         let now = self.now();
-        let mut planner = self.tables(group).planner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut planner = self.tables(group).planner.lock();
         match separation {
             Separation::Mixed { file, offset } => planner.demand(file, offset, now),
             Separation::FromLaterBytes { file, extents } => planner.demand_extents(file, extents, now),

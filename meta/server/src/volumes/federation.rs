@@ -4,6 +4,7 @@ use super::silences::Silences;
 use crate::MetaServer;
 use mooseng_core::id::GroupId;
 use mooseng_core::identity::{Certificate, Principal, Role};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, Reply};
@@ -13,7 +14,6 @@ use mooseng_volume::{
     VolumeError,
 };
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// A gateway reports four times within this time.
@@ -35,7 +35,7 @@ struct ReceivedReport {
 
 impl GatewayReports {
     fn live(&self, now: Instant) -> MutexGuard<'_, BTreeMap<String, ReceivedReport>> {
-        let mut reports = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reports = self.last.lock();
         reports.retain(|_, received| now < received.at + REPORT_LIFETIME);
         reports
     }
@@ -145,7 +145,7 @@ impl MetaServer {
         if recorded != Some(&entry) {
             return Some(FederationCommand::AddGateway(entry));
         }
-        let mut silences = self.gateway_reports.silences.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut silences = self.gateway_reports.silences.lock();
         silences
             .on_report(at, &entry.name, state.volumes.federation()?.gateways.keys())
             .map(FederationCommand::ForgetGateway)

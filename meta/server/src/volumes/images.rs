@@ -5,13 +5,14 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use mooseng_core::env::Env;
 use mooseng_core::id::VolumeId;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::volumes::VolumeImage;
 use mooseng_net::rpc::Status;
 use mooseng_net::slot_map::wrong_group;
 use mooseng_volume::{BATCH_BYTES_MAX, VolumeError, VolumeReply};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Max unfinished images of one group.
@@ -38,7 +39,7 @@ struct OpenImage {
 fn next_piece(env: &Env, remainder: Remainder) -> Piece {
     let env = env.clone();
     let encode = move || {
-        let mut remainder = remainder.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut remainder = remainder.lock();
         let Some((piece, is_last)) = remainder.as_mut().map(VolumeImage::next_piece) else { return GONE };
         if is_last {
             *remainder = None;

@@ -7,6 +7,7 @@ use mooseng_core::history::View;
 use mooseng_core::id::{IdKind, InodeId, ServerId};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::namespace::{Answer, Attr, Outcome, Refusal};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_meta_state::Nonce;
 use mooseng_meta_state::exports::AccessKeys;
@@ -15,7 +16,6 @@ use mooseng_meta_state::exports::residence::MoveTime;
 use mooseng_net::proto::audit::AuditNote;
 use mooseng_net::proto::exports::{Capability, Proofs};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// A mount, a compaction worker or a gateway.
 #[derive(Debug)]
@@ -75,11 +75,11 @@ impl Requester {
     }
 
     pub(super) fn admitted(&self) -> MutexGuard<'_, Admitted> {
-        self.admitted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.admitted.lock()
     }
 
     pub fn verdicts(&self) -> MutexGuard<'_, Verdicts> {
-        self.verdicts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.verdicts.lock()
     }
 
     pub(crate) fn expire_verdicts(&self, now: impl FnOnce() -> Instant) {
@@ -129,12 +129,12 @@ impl Requester {
     }
 
     pub(super) fn set_note(&self, note: Option<AuditNote>) {
-        *self.note.lock().unwrap_or_else(PoisonError::into_inner) = note.map(Box::new);
+        *self.note.lock() = note.map(Box::new);
     }
 
     /// The note of the last check by a gate.
     pub fn take_note(&self) -> Option<Box<AuditNote>> {
-        self.note.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.note.lock().take()
     }
 
     pub fn export(&self) -> Option<Export> {

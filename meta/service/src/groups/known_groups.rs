@@ -9,14 +9,15 @@ use futures::channel::oneshot;
 use futures::task::AtomicWaker;
 use mooseng_core::class::Classes;
 use mooseng_core::id::{GroupId, SessionId};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_meta_state::quota::Shortage;
 use mooseng_meta_state::snapshots::Catalog;
 use mooseng_meta_state::{Removal, State};
 use mooseng_net::proto::groups::GroupReport;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 
 const SHORTAGES_MAX: usize = 64;
@@ -51,7 +52,7 @@ impl KnownGroups {
             self.slots().observe(state);
             self.observe_size(state);
             if state.layout.group() == GroupId::ROOT {
-                *self.catalog.lock().unwrap_or_else(PoisonError::into_inner) = state.snapshots.catalog();
+                *self.catalog.lock() = state.snapshots.catalog();
                 self.keys().observe(state);
                 self.observe_classes(state);
                 self.observe_removals(state);
@@ -71,7 +72,7 @@ impl KnownGroups {
     }
 
     fn observe_classes(&self, root: &State) {
-        let mut known = self.classes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.classes.lock();
         if known.1 != root.classes.records_hash() {
             *known = (Arc::new(root.classes.all()), root.classes.records_hash());
         }
@@ -79,7 +80,7 @@ impl KnownGroups {
 
     /// The classes of this server's replica of the root group, which may lag.
     pub(crate) fn classes(&self) -> Arc<Classes> {
-        self.classes.lock().unwrap_or_else(PoisonError::into_inner).0.clone()
+        self.classes.lock().0.clone()
     }
 
     fn observe_removals(&self, root: &State) {
@@ -92,7 +93,7 @@ impl KnownGroups {
             if removal == Removal::Removed {
                 self.reports().forget(group);
                 self.slots().forget_size(group);
-                self.removal_waiters().retain(|(awaited, _)| *awaited != group);
+                self.removal_waiters.lock().retain(|(awaited, _)| *awaited != group);
             }
         }
     }
@@ -106,11 +107,7 @@ impl KnownGroups {
     }
 
     pub fn removals(&self) -> MutexGuard<'_, BTreeMap<GroupId, Removal>> {
-        self.removals.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn removal_waiters(&self) -> MutexGuard<'_, Vec<(GroupId, oneshot::Sender<()>)>> {
-        self.removal_waiters.lock().unwrap_or_else(PoisonError::into_inner)
+        self.removals.lock()
     }
 
     pub fn removal(&self, group: GroupId) -> Option<Removal> {
@@ -137,8 +134,8 @@ impl KnownGroups {
 
     pub async fn until_removed(&self, group: GroupId) {
         let (sender, receiver) = oneshot::channel();
-        self.removal_waiters().retain(|(_, waiter)| !waiter.is_canceled());
-        self.removal_waiters().push((group, sender));
+        self.removal_waiters.lock().retain(|(_, waiter)| !waiter.is_canceled());
+        self.removal_waiters.lock().push((group, sender));
         if !self.is_removed(group) {
             let _ = receiver.await;
         }
@@ -146,25 +143,25 @@ impl KnownGroups {
 
     /// The catalog of this server's replica of the root group, which may lag.
     pub fn catalog(&self) -> Catalog {
-        self.catalog.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.catalog.lock().clone()
     }
 
     pub fn keys(&self) -> MutexGuard<'_, KnownKeys> {
-        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+        self.keys.lock()
     }
 
     pub fn memory(&self) -> MutexGuard<'_, KnownMemory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        self.memory.lock()
     }
 
     /// The generation of this server's replicas, or 0 before any has a state.
     pub fn generation(&self) -> u64 {
-        self.generations.lock().unwrap_or_else(PoisonError::into_inner).values().next().copied().unwrap_or(0)
+        self.generations.lock().values().next().copied().unwrap_or(0)
     }
 
     /// Records the generation of a replica. Returns whether another one on this server differs.
     pub(crate) fn mixes_generations(&self, state: &State) -> bool {
-        let mut generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut generations = self.generations.lock();
         let before = generations.insert(state.layout.group(), state.backups.generation());
         // A new generation uses the numbers of removed groups again.
         let keeps_old_removals =
@@ -190,7 +187,7 @@ impl KnownGroups {
 
     pub(crate) fn add_shortage(&self, group: GroupId, shortage: Shortage) {
         let entry = (group, shortage);
-        let mut shortages = self.shortages();
+        let mut shortages = self.shortages.lock();
         if shortages.len() < SHORTAGES_MAX && !shortages.contains(&entry) {
             shortages.push(entry);
             self.shortage_waiter.wake();
@@ -201,22 +198,18 @@ impl KnownGroups {
     pub async fn take_shortages(&self) -> Vec<(GroupId, Shortage)> {
         poll_fn(|context| {
             self.shortage_waiter.register(context.waker());
-            let shortages = std::mem::take(&mut *self.shortages());
+            let shortages = std::mem::take(&mut *self.shortages.lock());
             if shortages.is_empty() { Poll::Pending } else { Poll::Ready(shortages) }
         })
         .await
     }
 
-    fn shortages(&self) -> MutexGuard<'_, Vec<(GroupId, Shortage)>> {
-        self.shortages.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn reports(&self) -> MutexGuard<'_, KnownReports> {
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reports.lock()
     }
 
     pub fn restrictions(&self) -> MutexGuard<'_, KnownRestrictions> {
-        self.restrictions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.restrictions.lock()
     }
 
     /// Records that the groups up to `last` exist.
@@ -232,11 +225,11 @@ impl KnownGroups {
 
     /// The groups that may take slots.
     pub fn ready(&self) -> MutexGuard<'_, BTreeSet<GroupId>> {
-        self.ready.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ready.lock()
     }
 
     pub fn slots(&self) -> MutexGuard<'_, KnownSlots> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slots.lock()
     }
 
     /// Resolves once the group is known. Only one task may wait.

@@ -9,8 +9,9 @@
 use super::LeaseTable;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::plant;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The leader's memory for one lease, with its indexes.
 pub const LEASE_BYTES: usize = 256;
@@ -50,7 +51,7 @@ impl BudgetShare {
 
     /// Records the group's number of leases. Returns its limit: all that the others leave, and at least an equal part.
     pub(crate) fn update(&mut self, leases: usize) -> usize {
-        let mut usage = self.budget.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut usage = self.budget.usage.lock();
         let others =
             Usage { leases: usage.leases - self.leases, groups: usage.groups - usize::from(self.leases > 0) };
         *usage = Usage { leases: others.leases + leases, groups: others.groups + usize::from(leases > 0) };

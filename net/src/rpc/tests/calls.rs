@@ -23,17 +23,17 @@ fn messages_and_bodies_round_trip() {
 #[test]
 fn calls_share_a_connection_and_complete_out_of_order() {
     with_server(ServerConfig::default(), async |fixture, channel| {
-        let done = std::sync::Mutex::new(Vec::new());
+        let done = mooseng_core::sync::Mutex::new(Vec::new());
         let calls = [30, 10, 20, 5].map(|millis| {
             let (fixture, channel, done) = (&fixture, &channel, &done);
             async move {
                 let reply = fixture.wait(channel, millis, 1_000).await.unwrap();
                 assert_eq!(reply.head, millis.to_string());
-                done.lock().unwrap().push(millis);
+                done.lock().push(millis);
             }
         });
         join_all(calls).await;
-        assert_eq!(*done.lock().unwrap(), [5, 10, 20, 30]);
+        assert_eq!(*done.lock(), [5, 10, 20, 30]);
         assert_eq!(fixture.now_millis(), 30, "they did not wait for each other");
         assert_eq!(fixture.env.network().connected(), 1);
     });

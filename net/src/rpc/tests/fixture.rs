@@ -8,8 +8,9 @@ use crate::testing::TestEnv;
 use bytes::Bytes;
 use mooseng_core::env::{Address, Body, Machine, Received, sleep};
 use mooseng_core::identity::Roles;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Returns the message and the body.
@@ -65,11 +66,11 @@ impl Fixture {
     }
 
     fn write(&self, line: String) {
-        self.log.lock().unwrap().push(line);
+        self.log.lock().push(line);
     }
 
     pub(super) fn log(&self) -> Vec<String> {
-        self.log.lock().unwrap().clone()
+        self.log.lock().clone()
     }
 
     pub(super) fn address() -> Address {

@@ -16,7 +16,8 @@ use crate::proto::raft::{
 use crate::rpc::{Call, CallError, Channel, ChannelConfig, Code, ServerConfig, Status};
 use bytes::Bytes;
 use mooseng_core::env::Body;
-use std::sync::{Arc, Mutex};
+use mooseng_core::sync::Mutex;
+use std::sync::Arc;
 
 /// Method numbers are part of the wire format and must never change.
 #[test]
@@ -104,7 +105,7 @@ impl Metadata for Server {
 
 impl Raft for Server {
     async fn step(&self, _: Call, request: RaftMessage) {
-        self.steps.lock().unwrap().push(request);
+        self.steps.lock().push(request);
     }
 
     async fn inquire(&self, _: Call, request: InquireRequest) -> Result<InquireReply, Status> {
@@ -157,10 +158,10 @@ fn two_services_share_a_server_and_a_connection() {
             RaftMessage { group: 1, payload: Bytes::from_static(b"opaque"), ..RaftMessage::default() };
         assert_eq!(raft.step(&message), Ok(()));
         fixture.pause(1).await;
-        assert_eq!(*server.steps.lock().unwrap(), std::slice::from_ref(&message));
+        assert_eq!(*server.steps.lock(), std::slice::from_ref(&message));
         assert_eq!(RaftClient::new(channel.clone()).step(&message), Ok(()));
         fixture.pause(1).await;
-        assert_eq!(server.steps.lock().unwrap().len(), 1, "the first connection is that of an operator");
+        assert_eq!(server.steps.lock().len(), 1, "the first connection is that of an operator");
         assert_eq!(fixture.env.network().connected(), 2);
     });
 }

@@ -9,7 +9,8 @@ use madsim::rand::Rng as _;
 use mooseng_core::env::{Clock, Disk, DiskError, DiskSpace, Extent, File, OpenMode, async_trait};
 use mooseng_core::random::Rng;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use mooseng_core::sync::{Mutex, MutexGuard};
+use std::sync::{Arc};
 use std::time::Duration;
 
 /// A host's disk; it outlives the processes that use it.
@@ -30,7 +31,7 @@ impl Storage {
     }
 
     fn lock(&self) -> MutexGuard<'_, image::Image> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

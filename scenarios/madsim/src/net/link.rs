@@ -6,7 +6,8 @@ use futures::task::AtomicWaker;
 use madsim::net::Sender;
 use mooseng_core::env::NetError;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use mooseng_core::sync::{Mutex, MutexGuard};
+use std::sync::{Arc};
 use std::task::{Context, Poll};
 
 /// Max bytes in flight per direction before the sender blocks.
@@ -69,13 +70,9 @@ impl ConnEnd {
         Arc::new(Self { state, receiver: AtomicWaker::new(), sender: AtomicWaker::new() })
     }
 
-    fn state(&self) -> MutexGuard<'_, EndState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Fails both directions. The first reason is kept.
     pub(super) fn fail(&self, what: &str) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(channel) = state.channel.take() {
             let _ = channel.send(Box::new(Segment::Reset)).now_or_never();
         }
@@ -87,11 +84,11 @@ impl ConnEnd {
 
     /// Closes the sending direction gracefully.
     pub(super) fn finish(&self) {
-        self.state().channel = None;
+        self.state.lock().channel = None;
     }
 
     pub(super) fn check(&self) -> Result<(), NetError> {
-        match &self.state().failed {
+        match &self.state.lock().failed {
             None => Ok(()),
             Some(what) => Err(NetError::Closed { what: what.clone() }),
         }
@@ -108,7 +105,7 @@ impl ConnEnd {
     /// Sends a segment without blocking.
     pub(super) fn send(&self, segment: Segment) -> Result<(), NetError> {
         self.check()?;
-        let sent = match &self.state().channel {
+        let sent = match &self.state.lock().channel {
             Some(channel) => channel.send(Box::new(segment)).now_or_never().is_some_and(|sent| sent.is_ok()),
             None => false,
         };

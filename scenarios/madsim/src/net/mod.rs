@@ -19,7 +19,8 @@ use mooseng_core::identity::{Certificate, Claims, Credential, Fingerprint, Forei
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use mooseng_core::sync::{Mutex, MutexGuard};
+use std::sync::{Arc};
 
 /// Max connections per port that wait to be accepted.
 const BACKLOG: usize = 128;
@@ -34,13 +35,13 @@ struct Port(Mutex<mpsc::Sender<Incoming>>);
 
 impl Ports {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Arc<Port>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
 impl Port {
     fn inbox(&self) -> MutexGuard<'_, mpsc::Sender<Incoming>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

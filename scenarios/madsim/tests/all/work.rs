@@ -8,7 +8,8 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, AttrChange, Name, Op, Outcome, Query, Refusal, RenameMode};
 use mooseng_core::random::Rng;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use mooseng_core::sync::{Mutex};
+use std::sync::{Arc};
 use std::time::Duration;
 
 /// The expected entries of a directory. `None` means that the outcome is unknown, so the entry may or may not
@@ -21,17 +22,17 @@ pub(crate) struct Model(Arc<Mutex<BTreeMap<InodeId, Expected>>>);
 
 impl Model {
     pub(crate) fn with<T>(&self, directory: InodeId, change: impl FnOnce(&mut Expected) -> T) -> T {
-        let mut model = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut model = self.0.lock();
         change(model.entry(directory).or_default())
     }
 
     pub(crate) fn acknowledged(&self) -> usize {
-        let model = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let model = self.0.lock();
         model.values().flat_map(BTreeMap::values).flatten().count()
     }
 
     pub(crate) fn all(&self) -> BTreeMap<InodeId, Expected> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 }
 

@@ -10,13 +10,13 @@ use mooseng_client::cache::LeaseGeneration;
 use mooseng_client::mount::{FsError, HandleId, Reserve, Seek, WriteMode};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Access, AttrChange, FileKind, Refusal};
+use mooseng_core::sync::MutexGuard;
 use mooseng_core::time::WallTime;
 use mooseng_sim_machine::lock;
 use mooseng_sim_model::Expected;
 use mooseng_sim_model::contents::{ChangeId, DataChange, Origin, SeenRead, Tick, bytes_of};
 use mooseng_sim_oracle::Fact;
 use mooseng_sim_plan::Action;
-use std::sync::MutexGuard;
 use std::time::Duration;
 
 /// An open file. A mount has one handle per file at a time.

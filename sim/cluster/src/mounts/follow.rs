@@ -13,11 +13,12 @@ use mooseng_core::env::{Env, timeout};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, FileKind};
 use mooseng_core::probe;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_sim_machine::lock;
 use mooseng_sim_model::Expected;
 use mooseng_sim_model::contents::Tick;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 /// The length of each read.
 const READ_BYTES: u64 = 300_000;

@@ -26,6 +26,7 @@ use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Answer, Attr, Caller, HeldRange, Op, Outcome, Query};
+use mooseng_core::sync::Mutex;
 use mooseng_sim_machine::{Fault, Simulated, lock};
 use mooseng_sim_model::multi_mount::{Generation, MountModel};
 use mooseng_sim_model::{Expected, ModelLimits};
@@ -36,7 +37,7 @@ use pages::PageCache;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::future::Future;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// Delay between attempts to mount.

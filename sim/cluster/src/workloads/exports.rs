@@ -23,10 +23,11 @@ use futures::future::join_all;
 use honest::Honest;
 use liar::Liar;
 use mooseng_core::random;
+use mooseng_core::sync::Mutex;
 use mooseng_sim_machine::lock;
 use oracle::Oracle;
 use setup::Tree;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 const KEY_EPOCH: Duration = Duration::from_secs(2);

@@ -27,6 +27,7 @@ use crate::site::Site;
 use mooseng_core::env::{Address, Env};
 use mooseng_core::id::GroupId;
 use mooseng_core::random::{self, Rng};
+use mooseng_core::sync::Mutex;
 use mooseng_meta_logger::Context;
 use mooseng_meta_state::State;
 use mooseng_net::rpc::ChannelConfig;
@@ -34,7 +35,7 @@ use mooseng_sim_machine::{Fault, NodeId, lock};
 use mooseng_sim_oracle::Promise;
 use mooseng_sim_plan::{NodeName, RestoreSource};
 use past_states::PastStates;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 const PROMISE: Promise = Promise(14);

@@ -20,6 +20,7 @@ use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Caller;
 use mooseng_core::random::{self, Rng};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_objects::Etag;
 use mooseng_sim_machine::{Fault, lock};
@@ -29,8 +30,8 @@ use mooseng_sim_oracle::objects::{Access, Call, OBJECTS, ObjectHistory, Value};
 use mooseng_sim_plan::NodeName;
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Limit for steps that wait for a calm cluster.

@@ -19,6 +19,7 @@ use mooseng_core::id::{PartId, SliceId};
 use mooseng_core::identity::Principal;
 use mooseng_core::probe;
 use mooseng_core::random::Rng;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_net::proto::chunk::{
     ChunkClient, DeletePartsRequest, InventoryRequest, PartEntry, PartName, PartOutcome, PartSource,
@@ -31,7 +32,7 @@ use mooseng_sim_oracle::incarnations::PartStep;
 use mooseng_sim_plan::NodeName;
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The workload's slices follow this id, which is in the last region.

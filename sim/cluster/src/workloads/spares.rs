@@ -7,6 +7,7 @@ use crate::ClusterRun;
 use crate::servers::{GROUP, Handles, address, operator, versions};
 use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
+use mooseng_core::sync::Mutex;
 use mooseng_meta_raft::Members;
 use mooseng_meta_raft::ambiguity::ReplicaHealth;
 use mooseng_meta_raft::handle::GroupView;
@@ -15,7 +16,7 @@ use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_sim_machine::{Control, Fault, NodeId, Simulated, lock};
 use mooseng_sim_plan::{NodeName, Plan, WIRE_VERSION};
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Timeouts within one attempt, and the pause before the next.

@@ -19,13 +19,14 @@ use mooseng_client::{Session, SessionConfig};
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Op};
+use mooseng_core::sync::Mutex;
 use mooseng_sim_machine::{Fault, lock};
 use mooseng_sim_model::testing::mkdir_in;
 use mooseng_sim_oracle::Promise;
 use mooseng_sim_oracle::goodput::{COMMIT_MAX, GOODPUT};
 use mooseng_sim_oracle::queues::Property;
 use mooseng_sim_plan::{NodeName, Streams};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 const PROGRESS: Property = Property("progress", Promise(9));

@@ -23,13 +23,14 @@ use crate::{CONVERGE_STEP, ClusterRun};
 use mooseng_client::mount::MountConfig;
 use mooseng_core::id::InodeId;
 use mooseng_core::random::{self, Rng};
+use mooseng_core::sync::Mutex;
 use mooseng_meta_state::{State, check};
 use mooseng_sim_machine::{Fault, lock};
 use mooseng_sim_oracle::owner_quotas::check_caps;
 use mooseng_sim_oracle::queues::{DELEGATIONS, LOSSES};
 use setup::{Layout, Variant};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Limit for steps that wait for a calm cluster.

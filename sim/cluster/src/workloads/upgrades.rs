@@ -11,6 +11,7 @@ use mooseng_core::id::GroupId;
 use mooseng_core::level::{Level, LevelRange};
 use mooseng_core::random;
 use mooseng_core::setting::Setting;
+use mooseng_core::sync::Mutex;
 use mooseng_meta_state::State;
 use mooseng_net::process::{ProcessConfig, Restart};
 use mooseng_net::proto::admin::{AdminClient, ClusterSetting, SetSettingRequest};
@@ -21,8 +22,8 @@ use mooseng_sim_oracle::upgrades::{UpgradeFact, is_level_refusal};
 use mooseng_sim_oracle::{Fact, Promise};
 use mooseng_sim_plan::{NodeName, Plan, UpgradeAction, UpgradeKnobs, WIRE_VERSION};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Max time from healing to the end of the upgrade: repair, and then a restart of every server.

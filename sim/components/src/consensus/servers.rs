@@ -12,6 +12,7 @@ use crate::{Checked, Trial, ensure};
 use mooseng_core::id::{GroupId, ServerId, SessionId};
 use mooseng_core::identity::Principal;
 use mooseng_core::random::Rng;
+use mooseng_core::sync::Mutex;
 use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_server::{FormatConfig, MetaServerConfig, format_groups};
 use mooseng_meta_service::FileServiceHandle;
@@ -22,7 +23,7 @@ use mooseng_sim_cluster::servers::{CLUSTER, serve};
 use mooseng_sim_machine::{Fault, MachineConfig, NanosRange, NodeId, lock};
 use mooseng_sim_plan::NodeName;
 use rand_chacha::ChaCha8Rng;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use watcher::Watcher;
 

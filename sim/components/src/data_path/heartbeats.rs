@@ -16,13 +16,14 @@ use mooseng_core::id::{ClusterId, PartId, ServerId};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::level::Level;
 use mooseng_core::random::Rng;
+use mooseng_core::sync::Mutex;
 use mooseng_net::proto::chunk::*;
 use mooseng_net::proto::cluster::{ChunkHeartbeatReply, ChunkSettings};
 use mooseng_net::proto::exports::ServerKeys;
 use mooseng_net::rpc::Code;
 use mooseng_sim_machine::{Fault, Simulated, Spot, lock};
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 const PARTS: u32 = 5;

@@ -6,6 +6,7 @@ use crate::Trial;
 use mooseng_core::env::{Address, Body, Env, sleep};
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::identity::Principal;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_net::proto::cluster::*;
 use mooseng_net::proto::exports::ServerKeys;
@@ -13,7 +14,7 @@ use mooseng_net::rpc::{Call, Code, Status};
 use mooseng_sim_machine::{Simulated, lock};
 use mooseng_sim_plan::NodeName;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) const MEMBERS: u64 = 3;

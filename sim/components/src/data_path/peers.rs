@@ -12,6 +12,7 @@ use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::placement::host_of;
 use mooseng_core::random::{Rng, mix};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_net::proto::chunk::*;
 use mooseng_net::rpc::{Call, ChannelConfig, Code, Status};
@@ -19,7 +20,7 @@ use mooseng_sim_machine::{Control, Fault, Simulated, lock};
 use mooseng_sim_plan::NodeName;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Symptom {

@@ -10,6 +10,7 @@ use mooseng_core::checksum;
 use mooseng_core::env::{Address, DiskError, Env, OpenMode, sleep, timeout};
 use mooseng_core::id::{ClusterId, PartId, ServerId};
 use mooseng_core::identity::Principal;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_net::proto::chunk::*;
 use mooseng_net::rpc::{CallError, Channel, Code};
@@ -18,7 +19,7 @@ use mooseng_sim_plan::NodeName;
 use mooseng_storage::StoreConfig;
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) const SERVER: u64 = 9;

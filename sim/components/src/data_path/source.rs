@@ -7,10 +7,11 @@ use mooseng_client::ClientError;
 use mooseng_client::data::{Authorizer, ListedServer, ServerList, ServerSource, SliceStoreConfig};
 use mooseng_core::capability::PartAccess;
 use mooseng_core::id::ServerId;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_net::rpc::backoff::BackoffConfig;
 use mooseng_sim_machine::lock;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) const BACKOFF_MAX: Duration = ms(50);

@@ -5,9 +5,10 @@ use super::harness::{FaultPoint, Harness};
 use super::{SearchStats, sequences};
 use bytes::Bytes;
 use mooseng_core::env::Env;
+use mooseng_core::sync::Mutex;
 use mooseng_sim_machine::lock;
 use mooseng_storage::{Journal, JournalConfig, Position, Recovered, StreamId, Tail};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 const DIRECTORY: &str = "journal";
 

@@ -9,11 +9,12 @@ use mooseng_core::checksum::leaves;
 use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::{PartId, SliceId, Slot};
+use mooseng_core::sync::Mutex;
 use mooseng_sim_machine::{Fault, OperationKind, Spot as DiskSpot, Timing, lock};
 use mooseng_storage::store::{DeleteOutcome, OpenedStore};
 use mooseng_storage::{Store, StoreConfig, StoreError};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 const DIRECTORY: &str = "store";
 const SMALL_BYTES: usize = 2_000;

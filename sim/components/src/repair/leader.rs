@@ -17,6 +17,7 @@ use mooseng_core::id::{ClusterId, GroupId, PartId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::Op;
 use mooseng_core::random::Rng;
+use mooseng_core::sync::Mutex;
 use mooseng_meta_maintenance::registry::ServerSpace;
 use mooseng_meta_maintenance::repair::{Reason, SliceCounts};
 use mooseng_meta_server::{
@@ -36,7 +37,7 @@ use mooseng_sim_plan::NodeName;
 use mooseng_storage::Identity;
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 const LEADER: NodeName = NodeName::Server(1);

@@ -15,12 +15,13 @@ use mooseng_core::event::Event;
 use mooseng_core::identity::{
     Certificate, Claims, Credential, Fingerprint, IdentityError, Trust, TrustedAuthorities,
 };
+use mooseng_core::sync::Mutex;
 use mooseng_sim_machine::lock;
 use mooseng_sim_plan::NodeName;
 use rand_chacha::ChaCha8Rng;
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 

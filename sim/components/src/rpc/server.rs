@@ -13,6 +13,7 @@ use model::{Class, HIGH_PRIORITY_CALLS_MAX, Handshake, Model, Pool, Who, refusal
 use mooseng_core::env::{Accepted, Address, Body, FRAME_BODY_BYTES_MAX, Machine};
 use mooseng_core::id::ClusterId;
 use mooseng_core::random::Rng;
+use mooseng_core::sync::Mutex;
 use mooseng_net::proto::rpc::StatusCode;
 use mooseng_net::rpc::header::Kind;
 use mooseng_net::rpc::{Admission, CallReply, Capacity, SMALL_BODY_BYTES_MAX, ServerConfig, serve};
@@ -20,7 +21,7 @@ use mooseng_sim_machine::lock;
 use mooseng_sim_plan::NodeName;
 use rand_chacha::ChaCha8Rng;
 use service::{Execution, Service};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 const HOUR_MS: u64 = 3_600_000;

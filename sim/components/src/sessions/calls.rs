@@ -15,9 +15,10 @@ use mooseng_core::lease::CLAIMS_MAX;
 use mooseng_core::limit;
 use mooseng_core::namespace::{Access, Answer, AttrChange, Op, Query, Refusal};
 use mooseng_core::random::Rng;
+use mooseng_core::sync::Mutex;
 use mooseng_sim_machine::lock;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Less than the leader holds a poll or a change.

@@ -11,6 +11,7 @@ use mooseng_core::id::{ClusterId, GroupId, InodeId, ReplicaId, ServerId, Session
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::{Attr, Caller, Op};
 use mooseng_core::random::Rng;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_meta_server::{self as server, FormatConfig, MetaServerConfig, Tap};
 use mooseng_meta_service::FileServiceHandle;
@@ -20,7 +21,7 @@ use mooseng_sim_machine::{Fault, NodeId, lock};
 use mooseng_sim_plan::NodeName;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) const LEASE: Duration = Duration::from_secs(3);

@@ -9,6 +9,7 @@ use mooseng_core::env::{Address, Env};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Op;
 use mooseng_core::random::Rng;
+use mooseng_core::sync::Mutex;
 use mooseng_core::telemetry::{Family, Recorder, Span};
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::proto::telemetry::{
@@ -22,7 +23,7 @@ use mooseng_sim_machine::simulated::Simulated;
 use mooseng_sim_machine::{Fault, lock};
 use mooseng_sim_plan::NodeName;
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 const CHUNK_SERVERS: u32 = 3;

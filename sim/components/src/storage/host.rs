@@ -9,6 +9,7 @@ use futures::channel::oneshot;
 use futures::future::{Either, select};
 use mooseng_core::env::Env;
 use mooseng_core::random::{Rng, mix};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_sim_machine::{
     Fault, FileEdit, FileView, MachineConfig, MachineEvent, NanosRange, NodeId, OperationKind, Sim, SimEvent,
@@ -18,7 +19,7 @@ use mooseng_sim_plan::NodeName;
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// All work ends within this time, including the journal's retry on a full disk.

@@ -7,9 +7,10 @@ use futures::channel::mpsc;
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::random::Rng;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -20,10 +21,10 @@ fn the_seed_picks_the_next_task() {
         let order = Arc::new(Mutex::new(Vec::new()));
         for index in 0..6 {
             let order = order.clone();
-            sim.spawn(A, "one", async move { order.lock().unwrap().push(index) });
+            sim.spawn(A, "one", async move { order.lock().push(index) });
         }
         sim.run_for(millis(1));
-        order.lock().unwrap().clone()
+        order.lock().clone()
     };
     assert_eq!(order(1), order(1));
     assert!((2..20).any(|seed| order(seed) != order(1)), "the order must depend on the seed");
@@ -71,16 +72,16 @@ fn wakers_of_dead_tasks_are_inert() {
         "doomed",
         futures::future::poll_fn(move |context| {
             count.fetch_add(1, Ordering::Relaxed);
-            *keep.lock().unwrap() = Some(context.waker().clone());
+            *keep.lock() = Some(context.waker().clone());
             Poll::Pending
         }),
     );
     sim.run_for(millis(1));
-    let waker = kept.lock().unwrap().take().unwrap();
+    let waker = kept.lock().take().unwrap();
     waker.wake_by_ref();
     sim.run_for(millis(1));
     assert_eq!(polls.load(Ordering::Relaxed), 2, "a live task is woken");
-    let again = kept.lock().unwrap().take().unwrap();
+    let again = kept.lock().take().unwrap();
     inject(&mut sim, Fault::Crash { node: "a".into(), restart_ms: Some(1) }, 5);
     waker.wake();
     again.wake();
@@ -96,7 +97,7 @@ fn a_halted_server_does_nothing_more() {
     let ran_after_halt = Arc::new(AtomicU32::new(0));
     let (seen, count) = (Arc::new(Mutex::new(Vec::new())), ran_after_halt.clone());
     let keep = seen.clone();
-    sim.on_event(Box::new(move |observation, _| keep.lock().unwrap().push(observation.event.clone())));
+    sim.on_event(Box::new(move |observation, _| keep.lock().push(observation.event.clone())));
     sim.boot(node, move |env| {
         let count = count.clone();
         async move {
@@ -113,7 +114,7 @@ fn a_halted_server_does_nothing_more() {
     sim.run_for(millis(100));
     assert_eq!(ran_after_halt.load(Ordering::Relaxed), 0);
     assert_eq!(sim.halted(node).as_deref(), Some("a sync failed"));
-    let seen = seen.lock().unwrap().clone();
+    let seen = seen.lock().clone();
     let halted = SimEvent::Machine(MachineEvent::Halted { reason: "a sync failed".into() });
     assert_eq!(seen, [SimEvent::Machine(MachineEvent::Booted { incarnation: 1 }), halted]);
     inject(&mut sim, Fault::Restart { node: "a".into() }, 1);
@@ -238,11 +239,11 @@ fn a_preempted_task_is_overtaken_by_one_that_woke_later() {
             let (env, order) = (sim.env(A), order.clone());
             sim.spawn(A, "sleeper", async move {
                 sleep(&env, millis(number)).await;
-                order.lock().unwrap().push(number);
+                order.lock().push(number);
             });
         }
         sim.run_for(millis(31));
-        order.lock().unwrap().clone()
+        order.lock().clone()
     };
     let (plain, preempted) = (order(0), order(5_000));
     assert!(plain.is_sorted() && !preempted.is_sorted() && preempted.len() == 20, "{preempted:?}");
@@ -255,12 +256,12 @@ fn a_process_restarts_with_another_version_and_a_fresh_rng() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let keep = seen.clone();
     sim.boot(node, move |env| {
-        keep.lock().unwrap().push((env.wire_version(), env.rng("nonce", 0).word()));
+        keep.lock().push((env.wire_version(), env.rng("nonce", 0).word()));
         async move {}
     });
     let fault = Fault::Version { node: "a".into(), wire_version: 4, restart_ms: Some(1) };
     inject(&mut sim, fault, 5);
-    let seen = seen.lock().unwrap().clone();
+    let seen = seen.lock().clone();
     assert_eq!([seen[0].0, seen[1].0], [3, 4]);
     assert_ne!(seen[0].1, seen[1].1);
 }
@@ -272,11 +273,11 @@ fn two_calls_with_one_key_get_different_streams() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let keep = seen.clone();
     sim.boot(node, move |env| {
-        keep.lock().unwrap().extend([env.rng("nonce", 0).word(), env.rng("nonce", 0).word()]);
+        keep.lock().extend([env.rng("nonce", 0).word(), env.rng("nonce", 0).word()]);
         async move {}
     });
     sim.run_for(Duration::from_millis(1));
-    let seen = seen.lock().unwrap().clone();
+    let seen = seen.lock().clone();
     assert_ne!(seen[0], seen[1]);
 }
 

@@ -6,10 +6,11 @@ use bytes::Bytes;
 use futures::FutureExt;
 use mooseng_core::env::{Address, Env, File, NetError, OpenMode, sleep, timeout};
 use mooseng_core::random::{Rng, stream};
+use mooseng_core::sync::Mutex;
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 const SECTORS: u64 = 40;
 const SECTOR: u64 = 512;
@@ -76,23 +77,23 @@ async fn write_randomly(env: Env, mut rng: ChaCha8Rng, part: Range<u64>, allowed
         let write = file.write_at(first * SECTOR, Bytes::from(vec![value; (count * SECTOR) as usize]));
         match rng.below(8) {
             0..=4 => {
-                allowed.lock().unwrap().write_begins(range.clone(), value);
+                allowed.lock().write_begins(range.clone(), value);
                 write.await.unwrap();
-                allowed.lock().unwrap().write_returns(range, value);
+                allowed.lock().write_returns(range, value);
             }
             5 => {
-                for sector in &mut allowed.lock().unwrap().sectors[range] {
+                for sector in &mut allowed.lock().sectors[range] {
                     sector.dropped.insert(value);
                 }
                 assert!(write.now_or_never().is_none());
             }
             _ => {
                 let (begin, before) = {
-                    let allowed = allowed.lock().unwrap();
+                    let allowed = allowed.lock();
                     (allowed.now, allowed.sectors.clone())
                 };
                 file.sync().await.unwrap();
-                allowed.lock().unwrap().synced(begin, &before);
+                allowed.lock().synced(begin, &before);
             }
         }
     }
@@ -133,7 +134,7 @@ fn a_crash_leaves_only_allowed_sector_values() {
             });
             let bytes = bytes.unwrap();
             assert_eq!(bytes.len(), (SECTORS * SECTOR) as usize, "seed {seed}, round {round}");
-            let mut allowed = allowed.lock().unwrap();
+            let mut allowed = allowed.lock();
             for (index, found) in bytes.chunks(SECTOR as usize).enumerate() {
                 assert!(
                     found.iter().all(|byte| *byte == found[0]),
@@ -167,7 +168,7 @@ async fn check(env: Env, arrived: Arc<Mutex<u64>>) {
                 let number = u64::from_le_bytes(found.head[..8].try_into().unwrap());
                 assert_eq!(number, next, "each frame once and in order");
                 next += 1;
-                *arrived.lock().unwrap() += 1;
+                *arrived.lock() += 1;
                 if number % 3 == 0 && sender.send(frame("go on")).await.is_err() {
                     return;
                 }
@@ -267,10 +268,10 @@ fn connections_stay_fifo_and_leak_nothing() {
         sim.run_for(millis(5_000));
         sim.heal();
         sim.run_for(millis(30_000));
-        let before = *arrived.lock().unwrap();
+        let before = *arrived.lock();
         assert!(before > 100, "seed {seed}: {before} frames arrived");
         sim.run_for(millis(10_000));
-        let after = *arrived.lock().unwrap();
+        let after = *arrived.lock();
         assert!(after > before + 20, "seed {seed}: after healing {} frames arrived", after - before);
         for index in 0..4 {
             sim.apply(&Fault::Kill { node: format!("n{index}"), restart_ms: None }).unwrap();

@@ -4,8 +4,9 @@ use super::{LIMIT, frame, millis, world_of};
 use crate::{Fault, LinkConfig, MachineConfig, NodeId, Sim, Simulated, lock};
 use bytes::Bytes;
 use mooseng_core::env::{Address, Arrival, Body, Frame, FrameReceiver, FrameSender, sleep};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 const MEGABIT: u64 = 125_000;

@@ -8,8 +8,9 @@ use crate::{
 use bytes::Bytes;
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
+use mooseng_core::sync::Mutex;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 fn trigger(kind: OperationKind, count: u32, timing: Timing, prefix: &str) -> Trigger {
     let faults = vec![Fault::Crash { node: "a".into(), restart_ms: Some(10) }];
@@ -29,13 +30,13 @@ fn crash_at_second_sync(seed: u64, timing: Timing) -> (u8, u8) {
         for version in 2..9 {
             file.write_at(0, Bytes::from(vec![version; 512])).await.unwrap();
             file.sync().await.unwrap();
-            *last.lock().unwrap() = version;
+            *last.lock() = version;
         }
     });
     assert_eq!(done, None, "the node crashed");
     let env = sim.env(A);
     let found = sim.run(A, LIMIT, async move { read_all(&env, "log").await.unwrap()[0] });
-    let acknowledged = *acknowledged.lock().unwrap();
+    let acknowledged = *acknowledged.lock();
     (acknowledged, found.unwrap())
 }
 
@@ -59,7 +60,7 @@ fn an_observer_arms_a_trigger_during_a_poll() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let keep = seen.clone();
     sim.on_event(Box::new(move |observation, control| {
-        keep.lock().unwrap().push(observation.event.clone());
+        keep.lock().push(observation.event.clone());
         if observation.event == SimEvent::Logic(Event::Note("elected".into())) {
             control.arm(trigger(OperationKind::Write, 1, Timing::Before, "")).unwrap();
         }
@@ -73,7 +74,7 @@ fn an_observer_arms_a_trigger_during_a_poll() {
         env.note(Event::Note("unreachable".into()));
     });
     sim.run_for(millis(5));
-    let seen = seen.lock().unwrap().clone();
+    let seen = seen.lock().clone();
     assert!(seen.contains(&SimEvent::Machine(MachineEvent::Crashed)), "{seen:?}");
     assert!(!seen.contains(&SimEvent::Logic(Event::Note("unreachable".into()))));
     assert!(!sim.is_up(node));

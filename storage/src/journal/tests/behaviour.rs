@@ -7,8 +7,8 @@ use bytes::Bytes;
 use futures::future::{join_all, poll_immediate};
 use mooseng_core::env::{Machine, sleep};
 use mooseng_core::event::Event;
+use mooseng_core::sync::Mutex;
 use std::pin::pin;
-use std::sync::Mutex;
 use std::time::Duration;
 
 const STREAM: StreamId = StreamId(1);
@@ -307,7 +307,7 @@ fn segment_and_sector_sizes_may_change_between_opens() {
             MachineEnd::Done(Tail::Clean)
         );
     }
-    expected.lock().unwrap().check(&reopen(&machine, &small));
+    expected.lock().check(&reopen(&machine, &small));
 }
 
 #[test]

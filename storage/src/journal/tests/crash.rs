@@ -4,7 +4,7 @@ use super::workload::{Expected, Round, config, formatted, reopen, run_round};
 use crate::journal::Tail;
 use crate::testing::{Faults, MachineEnd};
 use mooseng_core::random::{Rng, stream};
-use std::sync::Mutex;
+use mooseng_core::sync::Mutex;
 
 const SEEDS: u64 = 120;
 
@@ -29,7 +29,7 @@ fn a_crash_anywhere_loses_nothing_acknowledged() {
             let machine = machine.copy(seed);
             machine.lose_power();
             let recovered = reopen(&machine, &config);
-            expected.lock().unwrap().check(&recovered);
+            expected.lock().check(&recovered);
             assert_eq!(recovered.tail, Tail::Clean, "crash at {crash_at}, seed {seed}");
         }
     }
@@ -78,7 +78,7 @@ fn repeated_crashes_lose_nothing_acknowledged() {
             }
         }
         let recovered = reopen(&machine, &config);
-        expected.lock().unwrap().check(&recovered);
+        expected.lock().check(&recovered);
     }
     assert!(halts > SEEDS / 4, "{halts} failed syncs");
 }

@@ -10,7 +10,7 @@ use crate::testing::{Faults, TestMachine};
 use bytes::Bytes;
 use mooseng_core::env::Machine;
 use mooseng_core::random::{Rng, stream};
-use std::sync::Mutex;
+use mooseng_core::sync::Mutex;
 
 /// A machine with a few segments of records, and their expected contents.
 struct Fixture {

@@ -8,7 +8,7 @@ use crate::testing::{Faults, TestMachine};
 use bytes::Bytes;
 use mooseng_core::checksum::crc32c;
 use mooseng_core::env::Machine;
-use std::sync::Mutex;
+use mooseng_core::sync::Mutex;
 
 fn open_error(machine: &TestMachine, config: JournalConfig) -> StorageError {
     machine.finish(async { Journal::open(&machine.env(), DIRECTORY, config).await.map(|_| ()).unwrap_err() })

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_core::env::{DiskError, Machine};
 use mooseng_core::random::{Rng, mix, stream};
+use mooseng_core::sync::Mutex;
 use std::collections::BTreeMap;
 use std::future::pending;
-use std::sync::Mutex;
 use std::time::Duration;
 
 pub(super) const DIRECTORY: &str = "journal";
@@ -111,7 +111,7 @@ pub(super) async fn work(
         }
         Err(error) => panic!("{error}"),
     };
-    expected.lock().unwrap().check(&recovered);
+    expected.lock().check(&recovered);
     if round.resolve_tail && recovered.tail != Tail::Clean {
         journal.resolve_tail().await.unwrap();
     }
@@ -131,7 +131,7 @@ async fn write(
     for _ in 0..round.calls {
         let count = rng.between(1, 3);
         let first = {
-            let mut expected = expected.lock().unwrap();
+            let mut expected = expected.lock();
             let model = expected.streams.entry(id).or_default();
             let first = model.submitted;
             model.calls.push(first);
@@ -141,7 +141,7 @@ async fn write(
         let append = journal.append(id, (first..first + count).map(|number| record(id, number)).collect());
         waiting.push(async move {
             let position = append.await.unwrap();
-            let mut expected = expected.lock().unwrap();
+            let mut expected = expected.lock();
             let model = expected.streams.get_mut(&id).unwrap();
             assert_eq!(model.acknowledged, first, "acknowledged in order");
             model.acknowledged = first + count;
@@ -165,7 +165,7 @@ async fn write(
 }
 
 fn release(journal: &Journal, expected: &Mutex<Expected>, id: StreamId) {
-    let mut expected = expected.lock().unwrap();
+    let mut expected = expected.lock();
     let model = expected.streams.get_mut(&id).unwrap();
     if let Some((number, position)) = model.positions.last().copied() {
         model.released = number;

@@ -9,9 +9,10 @@ use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::env::{DiskError, Machine};
 use mooseng_core::id::{PartId, SliceId, Slot};
 use mooseng_core::random::{Rng, mix, stream};
+use mooseng_core::sync::Mutex;
 use std::collections::BTreeMap;
 use std::future::pending;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 pub(super) const DIRECTORY: &str = "store";
 
@@ -113,9 +114,9 @@ pub(super) async fn work(
                 both.await;
             }
             5..8 => {
-                expected.lock().unwrap().entry(target).or_default().must_exist = false;
+                expected.lock().entry(target).or_default().must_exist = false;
                 if store.delete(&[(target, 0)]).await.unwrap() != [DeleteOutcome::Conflict] {
-                    expected.lock().unwrap().entry(target).or_default().may_exist = false;
+                    expected.lock().entry(target).or_default().may_exist = false;
                 }
             }
             8 if store.compact().await.is_err() => {
@@ -131,17 +132,17 @@ pub(super) async fn work(
 
 async fn tracked_put(store: &Store, expected: &Expected, part: PartId, length: usize) {
     let length = {
-        let mut expected = expected.lock().unwrap();
+        let mut expected = expected.lock();
         let entry = expected.entry(part).or_default();
         entry.may_exist = true;
         *entry.length.get_or_insert(length)
     };
     put(store, part, length).await.unwrap();
-    expected.lock().unwrap().entry(part).or_default().must_exist = true;
+    expected.lock().entry(part).or_default().must_exist = true;
 }
 
 pub(super) async fn check(store: &Store, expected: &Expected) {
-    let expected = expected.lock().unwrap().clone();
+    let expected = expected.lock().clone();
     let (stored, complete) = store.inventory(None, usize::MAX);
     assert!(complete && stored.is_sorted_by_key(|stored| stored.part));
     for stored in &stored {

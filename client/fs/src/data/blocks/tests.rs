@@ -3,8 +3,8 @@
 use super::*;
 use mooseng_core::checksum::crc32c_of;
 use mooseng_core::random::{Rng, stream};
+use mooseng_core::sync::Mutex;
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 
 const BLOCK: usize = 64 << 10;
 
@@ -18,7 +18,7 @@ fn tag(block: u32, bytes: &[u8]) -> [u8; TAG_BYTES] {
 
 impl SliceCipher for TestCipher {
     fn seal(&self, block: u32, bytes: &mut [u8]) -> [u8; TAG_BYTES] {
-        assert!(self.0.lock().unwrap().insert(block), "nonce {block} repeats");
+        assert!(self.0.lock().insert(block), "nonce {block} repeats");
         bytes[0] ^= 0xff;
         tag(block, bytes)
     }

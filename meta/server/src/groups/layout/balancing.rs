@@ -7,6 +7,7 @@ use futures::future::join_all;
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ServerId};
+use mooseng_core::sync::MutexGuard;
 use mooseng_meta_maintenance::group_balance::{
     BalanceStep, GroupBalancer, SlotLoads, WeighedCluster, WeighedGroup,
 };
@@ -15,7 +16,6 @@ use mooseng_meta_state::{Removal, State};
 use mooseng_net::memory::MemoryLevel;
 use mooseng_net::proto::cluster::MetadataMemory;
 use mooseng_net::proto::groups::GroupWeight;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Marks the groups that the balancer has added. It removes no others.
@@ -52,7 +52,7 @@ pub(super) async fn balance(layout: LayoutService, pause: Duration) {
 
 impl Leaders {
     pub(crate) fn slot_loads(&self) -> MutexGuard<'_, SlotLoads> {
-        self.slot_loads.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slot_loads.lock()
     }
 
     /// The weight of a group that this server leads.

@@ -6,6 +6,7 @@ use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::plant;
+use mooseng_core::sync::MutexGuard;
 use mooseng_meta_maintenance::group_balance::BalanceStep;
 use mooseng_meta_state::command::{CommandKind, GroupCommand};
 use mooseng_meta_state::{LayoutCommand, Removal, State};
@@ -13,7 +14,6 @@ use mooseng_net::proto::groups::RemoveGroupReply;
 use mooseng_net::rpc::Status;
 use mooseng_net::slot_map::listed_slots;
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 const PAUSE: Duration = Duration::from_millis(500);
@@ -30,7 +30,7 @@ pub(super) async fn continue_removals(layout: LayoutService) {
         unfinished.retain(|_, removal| *removal != Removal::Removed);
         failures.retain(|group, _| unfinished.contains_key(group));
         if unfinished.is_empty() {
-            layout.groups_left().clear();
+            layout.groups_left.lock().clear();
         }
         for group in unfinished.into_keys() {
             // The next round repeats what has failed.
@@ -40,14 +40,10 @@ pub(super) async fn continue_removals(layout: LayoutService) {
 }
 
 impl LayoutService {
-    fn groups_left(&self) -> MutexGuard<'_, BTreeMap<SessionId, u64>> {
-        self.groups_left.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records that a session has left this many closed groups. Returns whether those are all.
     pub(crate) fn note_groups_left(&self, session: SessionId, count: u64) -> bool {
         if count > 0 {
-            self.groups_left().insert(session, count);
+            self.groups_left.lock().insert(session, count);
         }
         count >= self.known_groups.closed().len() as u64
     }
@@ -57,7 +53,7 @@ impl LayoutService {
     fn awaited_sessions(&self, root: &State, group: GroupId) -> Vec<u64> {
         let closed =
             root.layout.removals().filter(|(_, removal)| *removal != Removal::Leaving).count() as u64;
-        let left = self.groups_left();
+        let left = self.groups_left.lock();
         let awaited = root.sessions_of_closed(group).filter(|session| left.get(session) < Some(&closed));
         awaited.take(LISTED_MAX).map(|session| session.0).collect()
     }
@@ -118,7 +114,7 @@ impl LayoutService {
                 }
             }
             Some(Removal::Closed { .. }) => {
-                self.groups_left().retain(|session, _| root.sessions.contains(*session));
+                self.groups_left.lock().retain(|session, _| root.sessions.contains(*session));
                 if plant!(
                     "group-removed-before-its-clients-leave",
                     self.awaited_sessions(&root, group).is_empty(),

@@ -8,13 +8,14 @@ use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, AttrChange, Caller, Name, Op, Refusal, RenameMode};
 use mooseng_core::random::Rng;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::SlotSet;
 use mooseng_sim_machine::lock;
 use mooseng_sim_model::contents::marked;
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 const NAMES: u64 = 6;

@@ -4,11 +4,12 @@ use super::PROMISE;
 use crate::record::RunRecord;
 use mooseng_core::delegation::LocalAction;
 use mooseng_core::namespace::{Answer, Op};
+use mooseng_core::sync::Mutex;
 use mooseng_meta_service::ApplyHook;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_sim_machine::lock;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// Receives each command from each replica. The same request may repeat an ID.
 pub(super) fn oracle(record: Arc<RunRecord>) -> ApplyHook {

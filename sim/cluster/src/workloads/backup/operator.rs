@@ -12,6 +12,7 @@ use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::GroupId;
 use mooseng_core::random::Rng;
 use mooseng_core::setting::BACKUPS_HELD;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::{Instant, WallTime};
 use mooseng_core::visits::uncounted;
 use mooseng_meta_server::Sources;
@@ -25,7 +26,7 @@ use mooseng_sim_machine::lock;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_millis(1_500);

@@ -14,6 +14,7 @@ use mooseng_core::env::Env;
 use mooseng_core::history::{Snapshot, View};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Answer, Caller, Query};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::{probe, visits};
 use mooseng_net::history::{SnapshotClient, SnapshotError, SnapshotRefusal, SnapshotRoot};
 use mooseng_net::hosts::LeaderRoute;
@@ -24,8 +25,8 @@ use mooseng_sim_oracle::past::snapshots::Taken;
 use mooseng_sim_oracle::past::{DIFF, INSTANT, Past, SWEPT, TRASH, diff};
 use mooseng_sim_oracle::queues::Property;
 use mooseng_sim_plan::{NodeName, Workloads};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 pub(super) const ROOT: &Caller = &Caller::ROOT;

@@ -10,6 +10,7 @@ use mooseng_core::env::{Address, Env, async_trait, sleep};
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{Credential, MasterKey};
 use mooseng_core::random::Rng;
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_meta_server::{CertificateConfig, MasterKeyFile, MetaServerConfig};
 use mooseng_net::hosts::{self, CredentialStore, Enrolment, LeaderError, LeaderRoute, Token, random_bytes};
 use mooseng_net::proto::hosts::JoiningHost;
@@ -18,7 +19,7 @@ use mooseng_net::rpc::route::MemberList;
 use mooseng_sim_machine::simulated::Simulated;
 use mooseng_sim_machine::{NodeId, lock};
 use mooseng_sim_plan::NodeName;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) const CERTIFICATES: CertificateConfig = CertificateConfig {

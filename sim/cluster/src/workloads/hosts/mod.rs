@@ -22,6 +22,7 @@ use mooseng_core::env::{Address, Env};
 use mooseng_core::id::GroupId;
 use mooseng_core::identity::{Claims, Principal, Validity};
 use mooseng_core::random;
+use mooseng_core::sync::Mutex;
 use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_state::State;
@@ -31,7 +32,7 @@ use mooseng_sim_machine::simulated::Simulated;
 use mooseng_sim_machine::{NodeId, SimEvent, lock};
 use mooseng_sim_plan::Disaster;
 use rand_chacha::ChaCha8Rng;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Max time for one step of the operator, under faults.

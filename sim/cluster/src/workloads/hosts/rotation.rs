@@ -9,6 +9,7 @@ use mooseng_core::env::{Address, Env};
 use mooseng_core::id::GroupId;
 use mooseng_core::identity::{CertificateAuthority, Credential, MasterKey};
 use mooseng_core::random::Rng;
+use mooseng_core::sync::Mutex;
 use mooseng_meta_server::CertificateConfig;
 use mooseng_meta_state::hosts::{Grant, RotationStage};
 use mooseng_meta_state::keys::Keyring;
@@ -18,7 +19,7 @@ use mooseng_net::proto::cluster::{ClusterClient, StatusRequest};
 use mooseng_net::proto::hosts::{HostsClient, RotateAuthorityRequest, RotationStatusRequest};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_sim_machine::{Fault, Simulated, lock};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -7,6 +7,7 @@ use crate::workloads::{Selected, Workload};
 use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::identity::Principal;
 use mooseng_core::random::{self, Rng};
+use mooseng_core::sync::Mutex;
 use mooseng_meta_logger::audit::verify;
 use mooseng_meta_logger::feed::event::{Event, EventOp};
 use mooseng_net::hosts::LeaderRoute;
@@ -17,7 +18,7 @@ use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Channels, Code};
 use mooseng_sim_machine::{Simulated, lock};
 use mooseng_sim_oracle::Promise;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 const BURSTS: usize = 16;

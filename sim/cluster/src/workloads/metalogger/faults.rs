@@ -5,11 +5,12 @@ use crate::ClusterRun;
 use crate::monitor::Monitor;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::random::{self, Rng};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_sim_machine::{Control, Fault, OperationKind, Simulated, Timing, Trigger, lock};
 use mooseng_sim_plan::{NodeName, Plan};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The size of a clock step. It exceeds every retention period.

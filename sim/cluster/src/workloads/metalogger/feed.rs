@@ -10,13 +10,14 @@ use mooseng_core::delegation::LocalAction;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Op, Subject};
 use mooseng_core::probe;
+use mooseng_core::sync::Mutex;
 use mooseng_meta_logger::feed::Stored;
 use mooseng_meta_logger::feed::event::{Event, EventOp, is_at_or_below};
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_sim_machine::lock;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 type Positions = BTreeMap<u64, u64>;
 /// The inode of each path.

@@ -6,6 +6,7 @@ use crate::ClusterRun;
 use crate::workloads::{Selected, Workload};
 use mooseng_core::env::{Env, async_trait, sleep, timeout};
 use mooseng_core::random::{self, Rng};
+use mooseng_core::sync::Mutex;
 use mooseng_meta_logger::events::{Cursor, EVENTS_MAX, Filter, OLDEST};
 use mooseng_meta_logger::feed::event::{Event, EventOp};
 use mooseng_meta_logger::watch::{Outcome, Program, Source, WatchOptions, follow};
@@ -13,7 +14,7 @@ use mooseng_sim_machine::lock;
 use mooseng_sim_oracle::Promise;
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The watch is killed only this often, so that it catches up in the end.

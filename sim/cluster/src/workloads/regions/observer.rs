@@ -9,6 +9,7 @@ use crate::site::Site;
 use mooseng_core::history::Snapshot;
 use mooseng_core::id::{GroupId, InodeId, VolumeId};
 use mooseng_core::namespace::Attr;
+use mooseng_core::sync::Mutex;
 use mooseng_core::visits::uncounted;
 use mooseng_meta_service::ApplyHook;
 use mooseng_meta_state::command::{Applied, Command, CommandKind};
@@ -19,8 +20,8 @@ use mooseng_sim_plan::NodeRole;
 use mooseng_sim_regions::{Archive, Checked, check_without_history};
 use mooseng_volume::{Effect, MemberId, MemberStatus, Mode, Phase, VolumeQuery, VolumeReply};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 /// Something that a client has seen.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

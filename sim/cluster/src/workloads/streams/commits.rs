@@ -4,12 +4,13 @@ use crate::ClusterRun;
 use crate::record::RunRecord;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{ServerId, SessionId, SliceId};
+use mooseng_core::sync::Mutex;
 use mooseng_meta_state::State;
 use mooseng_sim_machine::lock;
 use mooseng_sim_oracle::Fact;
 use mooseng_sim_oracle::racks::Domains;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 #[derive(Default)]
 pub(super) struct Commits {

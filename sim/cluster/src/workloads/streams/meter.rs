@@ -4,13 +4,13 @@ use super::Scene;
 use super::commits::Commits;
 use crate::ClusterRun;
 use mooseng_core::id::SessionId;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_sim_machine::{NodeId, lock};
 use mooseng_sim_oracle::goodput::{Bottleneck, GOODPUT, Traffic, check_mount};
 use mooseng_sim_oracle::queues::Judged;
 use mooseng_sim_plan::{NodeName, Streams};
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::time::Duration;
 
 const STEP: Duration = Duration::from_millis(100);

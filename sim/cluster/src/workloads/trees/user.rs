@@ -14,6 +14,7 @@ use mooseng_core::namespace::{
     XattrName,
 };
 use mooseng_core::random::Rng;
+use mooseng_core::sync::Mutex;
 use mooseng_sim_machine::{Simulated, lock};
 use mooseng_sim_model::acl;
 use mooseng_sim_model::testing::name;
@@ -21,7 +22,7 @@ use mooseng_sim_oracle::queues::{DELEGATIONS, LOSSES, PREFIX, Surroundings, UNHA
 use mooseng_sim_plan::NodeName;
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 const TREES: [&str; 3] = ["x", "y", "z"];

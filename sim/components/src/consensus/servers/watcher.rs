@@ -5,6 +5,7 @@ use crate::consensus::same;
 use crate::{Checked, StepLog, Trial, ensure};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_server::Tap;
@@ -17,7 +18,7 @@ use mooseng_sim_oracle::promises::Promises;
 use mooseng_sim_plan::NodeName;
 use mooseng_storage::JournalChange;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// What ends with a server's process.

@@ -17,6 +17,7 @@ use mooseng_core::identity::Principal;
 use mooseng_core::namespace::SliceInfo;
 use mooseng_core::parts_digest::PartsDigest;
 use mooseng_core::random::{self, Rng};
+use mooseng_core::sync::Mutex;
 use mooseng_meta_server::MaintenanceConfig;
 use mooseng_meta_state::{SliceState, State};
 use mooseng_net::proto::chunk::*;
@@ -25,7 +26,7 @@ use mooseng_sim_machine::{NodeId, lock};
 use mooseng_sim_plan::NodeName;
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Clone, Copy)]

@@ -3,10 +3,11 @@
 use crate::rpc::packet::claims;
 use futures::channel::oneshot;
 use mooseng_core::identity::{Role, Roles};
+use mooseng_core::sync::Mutex;
 use mooseng_net::rpc::{CallReply, Handler, Incoming, Status};
 use mooseng_sim_machine::lock;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// By method: who may call it, and whether it has high priority.
 pub(super) const METHODS: [(Roles, bool); 4] = [
