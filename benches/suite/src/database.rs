@@ -70,7 +70,7 @@ impl Database {
             }
         }
         query(dialect.before_schema).execute(&mut connection).await?;
-        for statement in include_str!("schema.sql").split(';') {
+        for statement in include_str!("database/schema.sql").split(';') {
             query(AssertSqlSafe(statement.replace("SERIAL_KEY", dialect.serial_key)))
                 .execute(&mut connection)
                 .await?;
