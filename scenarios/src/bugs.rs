@@ -86,7 +86,7 @@ pub fn scoreboard(bugs: &[&Bug], config: &SearchConfig, hints: Hints, progress: 
             });
         }
     });
-    scores.into_inner().expect("the lock is not poisoned").into_values().collect()
+    scores.into_inner().into_values().collect()
 }
 
 /// Searches for a seed that catches `bug`, starting with `hint`. Uses and extends `places`.

@@ -58,8 +58,8 @@ pub fn shard(groups: Groups, longest: usize, stride: u64, threads: usize) -> Res
             });
         }
     });
-    match failure.into_inner().expect("the lock is not poisoned") {
+    match failure.into_inner() {
         Some(plan) => Err(plan),
-        None => Ok(totals.into_inner().expect("the lock is not poisoned")),
+        None => Ok(totals.into_inner()),
     }
 }

@@ -80,7 +80,7 @@ impl Search {
                 });
             }
         });
-        catches.into_inner().expect("the lock is not poisoned")
+        catches.into_inner()
     }
 
     /// The next seed of the scenario that has used the least time.

@@ -66,7 +66,7 @@ impl Sweep<'_> {
                 self.show_progress(&tally, &stop);
             }
         });
-        let mut tally = tally.into_inner().expect("the lock is not poisoned");
+        let mut tally = tally.into_inner();
         tally.findings.sort_by_key(|finding| finding.seed);
         tally
     }

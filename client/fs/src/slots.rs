@@ -2,7 +2,7 @@
 
 use mooseng_core::id::{GroupId, InodeId, Slot};
 use mooseng_core::slot_table::Ownership;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_net::convert::Malformed;
 use mooseng_net::slot_map::SlotMap;
 use std::collections::BTreeSet;

@@ -17,7 +17,7 @@ use mooseng_core::namespace::{
     Answer, Attr, Caller, DirEntry, FileKind, Name, Op, Query, Refusal, XattrMode, XattrName,
 };
 use mooseng_core::plant;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -12,7 +12,7 @@ use mooseng_client::mount::{FsError, ListEntry};
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Refusal;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 

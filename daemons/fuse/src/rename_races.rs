@@ -6,7 +6,7 @@
 
 use super::inodes::Entry;
 use super::process::Process;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 

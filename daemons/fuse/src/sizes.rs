@@ -4,7 +4,7 @@
 //! if an invalidation or another reply has reached the inode since the request. So a reply can lower what is known,
 //! but never raises it.
 
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 //! A key may grow only while it holds no more than is free, so a full budget refuses its largest holders first. A key
 //! that holds little always gets in, even beyond the total. The operator's grants bound that excess.
 
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

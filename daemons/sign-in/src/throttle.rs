@@ -2,7 +2,7 @@
 
 use crate::user::Failure;
 use mooseng_core::random::Rng;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_machine::RealEnv;
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -10,7 +10,6 @@ use mooseng_core::env::{Address, DiskError, sleep, timeout_at};
 use mooseng_core::event::Event;
 use mooseng_core::id::ClusterId;
 use mooseng_core::probe;
-use mooseng_core::sync::MutexGuard;
 use mooseng_core::time::{Instant, WallTime};
 use mooseng_meta_server::backup::BackupError;
 use mooseng_net::proto::metalogger::{

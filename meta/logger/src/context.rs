@@ -6,7 +6,7 @@ use crate::audit::NoteInbox;
 use futures::future::poll_fn;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::{Instant, WallTime};
 use mooseng_meta_server::backup::LeaderClient;
 use mooseng_net::hosts::LeaderRoute;

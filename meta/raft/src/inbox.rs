@@ -3,7 +3,7 @@
 
 use futures::task::AtomicWaker;
 use mooseng_core::plant;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use std::collections::VecDeque;
 use std::task::{Context, Poll};
 

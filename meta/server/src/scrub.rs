@@ -8,7 +8,7 @@ use futures::channel::oneshot;
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::event::Event;
 use mooseng_core::id::GroupId;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::{limit, plant, probe};
 use mooseng_meta_raft::handle::Input;
 use mooseng_net::proto::admin::ScrubReply;

@@ -10,7 +10,7 @@ use futures::future::join_all;
 use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::GroupId;
 use mooseng_core::plant;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_service::Outbox;
 use mooseng_meta_service::transaction::Message;

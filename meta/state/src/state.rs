@@ -3,9 +3,9 @@
 use crate::delegations::AppliedChange;
 use crate::namespace::entry;
 use crate::slots::disposal::Disposal;
-use crate::store::by_slot::{Partition, Partitioned};
+use crate::store::by_slot::Partition;
 use crate::store::digest::Digest;
-use crate::store::edits::{Editable, RecordEdit, RecordEdits};
+use crate::store::edits::{RecordEdit, RecordEdits};
 use crate::store::subject::{SlotSubject, Subject, assert_distinct};
 use crate::store::subjects::subjects;
 use crate::store::summary::Summary;

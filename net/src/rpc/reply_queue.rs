@@ -6,7 +6,7 @@ use super::header::{Header, Kind};
 use bytes::Bytes;
 use mooseng_core::env::{Env, Frame, Received};
 use mooseng_core::plant;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};

@@ -10,7 +10,7 @@ use crate::rpc::liveness::LivenessConfig;
 use crate::rpc::{Channel, ChannelConfig};
 use futures::future::join;
 use mooseng_core::env::{Address, Env, sleep};
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::telemetry::{Activity, Counter, Recorder, nanos};
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;

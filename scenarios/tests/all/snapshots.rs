@@ -11,7 +11,6 @@ use mooseng_core::limit;
 use mooseng_core::namespace::{Op, RenameMode};
 use mooseng_meta_server::MetaServerConfig;
 use mooseng_meta_service::BarrierStep;
-use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, GroupCommand};
 use mooseng_meta_state::snapshots::SnapshotCommand;
 use mooseng_net::history::{Difference, SnapshotClient, SnapshotError, SnapshotRefusal, SnapshotRoot};

@@ -10,7 +10,7 @@ use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId, Slot};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::{Answer, Attr, Caller, FileKind, Name, Op, Query, Refusal};
 use mooseng_core::slot_table::{Ownership, SlotTable};
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::{Instant, WallTime};
 use mooseng_net::convert;
 use mooseng_net::proto::metadata::hold_request::What;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::env::File;
 use mooseng_core::plant;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::ops::RangeInclusive;

@@ -1,7 +1,7 @@
 //! Kills a FUSE client that hangs. Nothing else ends the system calls that wait for it.
 
 use super::Process;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use rustix::process::{Signal, pidfd_send_signal};
 use std::io;
 use std::os::fd::OwnedFd;

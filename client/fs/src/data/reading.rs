@@ -13,7 +13,6 @@ use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::SliceId;
 use mooseng_core::key::{SliceCipher, SliceSecret};
 use mooseng_core::limit;
-use mooseng_core::sync::MutexGuard;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 

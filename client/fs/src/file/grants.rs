@@ -7,7 +7,7 @@ use mooseng_core::extent::GRANT_MAX;
 use mooseng_core::id::{GroupId, InodeId, SliceId, Slot};
 use mooseng_core::limit;
 use mooseng_core::namespace::Refusal;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -6,7 +6,7 @@
 //! another one opens the file later to sync it.
 
 use super::error::FileError;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 

@@ -16,7 +16,7 @@ use mooseng_core::env::{Env, sleep};
 use mooseng_core::extent::{SIZE_MAX, chunk_of};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Op, Refusal};
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::telemetry::{Family, Span};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
@@ -173,7 +173,7 @@ impl OpenFile {
             files,
             file,
             replacements,
-            cursor: Mutex::new(losses.cursor.lock()),
+            cursor: Mutex::new(losses.cursor()),
             losses,
             stream: Arc::default(),
         }

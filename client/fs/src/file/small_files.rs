@@ -18,7 +18,6 @@ use mooseng_core::cross_checksum::SliceDigest;
 use mooseng_core::env::timeout;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{Answer, DirEntry, FileKind};
-use mooseng_core::sync::MutexGuard;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::convert::FailureDomain;

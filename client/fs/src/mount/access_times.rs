@@ -15,7 +15,7 @@ use futures::future::join_all;
 use mooseng_core::env::{Env, timeout};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{ACCESS_TIMES_MAX, AccessTime, Attr, Caller, Op};
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

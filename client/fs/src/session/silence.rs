@@ -1,6 +1,6 @@
 //! Records for how long no metadata leader has answered, so that a daemon can log it. No decision depends on it.
 
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,7 +6,7 @@
 use super::{DIRECTORY_MODE, IO_THREADS_MAX, RealDisk, Root, SyncFailures, descriptor_path, lock_within};
 use crate::pool::ThreadPool;
 use mooseng_core::env::{self, Disk, DiskError, DiskSpace, OpenMode, async_trait};
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use rustix::fs::{Mode, OFlags};
 use std::fs::{DirBuilder, File};
 use std::io;

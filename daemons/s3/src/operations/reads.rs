@@ -170,6 +170,6 @@ fn page_of_parts(
 fn shareable(
     pieces: BoxStream<'static, Result<Bytes, Error>>,
 ) -> impl Stream<Item = Result<Bytes, Error>> + Sync {
-    let mut pieces = Mutex::new(pieces);
+    let pieces = Mutex::new(pieces);
     stream::poll_fn(move |context| pieces.lock().poll_next_unpin(context))
 }

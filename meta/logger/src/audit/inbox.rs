@@ -8,7 +8,7 @@ use mooseng_core::capability::PrincipalId;
 use mooseng_core::id::InodeId;
 use mooseng_core::identity::Principal;
 use mooseng_core::plant;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::{Instant, WallTime};
 use mooseng_net::proto::audit::{AuditNote, NoteKind, NotePage, NotePosition, NotedName, NotesRequest};
 use serde_json::Value;

@@ -3,7 +3,7 @@
 use super::round::PATH_BYTES_MAX;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{FileKind, NAME_BYTES_MAX};
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_meta_state::State;
 use mooseng_meta_state::volumes::is_root;
 use mooseng_volume::Place;

@@ -10,7 +10,7 @@ use mooseng_core::env::{sleep, timeout_at};
 use mooseng_core::export::Export;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Name, Refusal};
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_meta_service::exports::Requester;
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, GroupCommand};

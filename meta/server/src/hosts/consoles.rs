@@ -3,7 +3,7 @@
 use crate::MetaServer;
 use bytes::Bytes;
 use mooseng_core::identity::{Claims, Role};
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::hosts::{self, Grant, HostCommand};
 use mooseng_meta_state::{LOCATION_BYTES_MAX, State};

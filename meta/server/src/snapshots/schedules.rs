@@ -9,7 +9,6 @@ use mooseng_core::env::timeout;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::limit;
 use mooseng_core::schedule::Schedule;
-use mooseng_core::sync::MutexGuard;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::State;
 use mooseng_meta_state::snapshots::{

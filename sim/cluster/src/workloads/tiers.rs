@@ -17,7 +17,6 @@ use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, SliceId};
 use mooseng_core::identity::records::CLEAR_KEY_END;
 use mooseng_core::probe;
-use mooseng_meta_state::State;
 use mooseng_sim_machine::{Fault, NodeId, lock};
 use mooseng_sim_model::contents::MARKER;
 use mooseng_sim_oracle::queues::Property;

@@ -24,7 +24,7 @@ use mooseng_client::mount::MountConfig;
 use mooseng_core::id::InodeId;
 use mooseng_core::random::{self, Rng};
 use mooseng_core::sync::Mutex;
-use mooseng_meta_state::{State, check};
+use mooseng_meta_state::check;
 use mooseng_sim_machine::{Fault, lock};
 use mooseng_sim_oracle::owner_quotas::check_caps;
 use mooseng_sim_oracle::queues::{DELEGATIONS, LOSSES};

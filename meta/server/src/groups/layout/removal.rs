@@ -6,7 +6,6 @@ use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::plant;
-use mooseng_core::sync::MutexGuard;
 use mooseng_meta_maintenance::group_balance::BalanceStep;
 use mooseng_meta_state::command::{CommandKind, GroupCommand};
 use mooseng_meta_state::{LayoutCommand, Removal, State};

@@ -5,7 +5,7 @@ use mooseng_core::namespace::{Answer, Caller, Op, Outcome, Query};
 use mooseng_meta_state::apply::apply;
 use mooseng_meta_state::command::{Command, CommandKind, Plan, Reply};
 use mooseng_meta_state::query::query;
-use mooseng_meta_state::{Counter, State, union};
+use mooseng_meta_state::{State, union};
 use std::collections::BTreeMap;
 
 pub(super) struct Oracle {
