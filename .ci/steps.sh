@@ -26,6 +26,7 @@ idle_seconds() {
 # step NAME: runs a step and its prerequisites once, and returns whether it has passed. A second caller waits.
 step() {
     local name=$1 prerequisite
+    has_passed "$name" && return
     for prerequisite in ${prerequisites[$name]}; do
         step "$prerequisite" || return
     done
@@ -51,6 +52,21 @@ execute() {
     printf '%-7s %-22s from %4d s, took %4d s and %4d core-s; cores idle for %d s\n' $verdict "$name" "$start" \
         $((SECONDS - start)) $((${used##*$'\n'})) $(($(idle_seconds) - idle)) >"$LOGS/$name.result"
     flock "$LOGS" cat "$LOGS/$name.log" "$LOGS/$name.result"
+    keep_result "$name"
+}
+
+# Keeps a pass at a clean commit. A prerequisite always runs again, because other steps need its files.
+keep_result() {
+    [[ -n ${KEEPS_RESULTS:-} && $MOOSENG_CI_COMMIT != *' '* && " ${prerequisites[*]} " != *" $1 "* ]] || return 0
+    local kept=$CACHE/passed/$TIER/$MOOSENG_CI_COMMIT/$1.result
+    if has_passed "$1"; then install -D -m 644 "$LOGS/$1.result" "$kept"; else rm -f "$kept"; fi
+}
+
+reuse_results() {
+    local kept
+    for kept in "$CACHE/passed/$TIER/$MOOSENG_CI_COMMIT"/*.result; do
+        if [ -f "$kept" ]; then sed 's/$/; in an earlier run/' "$kept" >"$LOGS/${kept##*/}"; fi
+    done
 }
 
 # The first process of a step's namespaces. It reaps orphans, and all other processes end with it.
@@ -160,6 +176,7 @@ run_steps() {
     REPEAT="${MOOSENG_FIRST_SEED:+MOOSENG_FIRST_SEED=$MOOSENG_FIRST_SEED }.ci/$TIER${*:+ $*}"
     echo "== $REPEAT, at commit $MOOSENG_CI_COMMIT"
     if [ $# = 0 ]; then
+        reuse_results
         schedule || true
         set -- "${!minutes_max[@]}"
     else
