@@ -61,7 +61,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("daemons/sign-in", &["daemons/fs", "daemons/api"]),
     ("daemons/mooseng", &["daemons/fuse", "daemons/console", "chunk", "meta/logger", "client/gateway"]),
     ("daemons/s3", &["daemons/api", "daemons/fs", "client/objects"]),
-    ("benches", &["daemons/mooseng"]),
+    ("benches", &["daemons/machine", "meta/state", "client/fs"]),
 ];
 
 /// Crates that access the operating system. Only the daemons and benches may depend on them; other crates use
