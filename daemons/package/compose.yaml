@@ -3,7 +3,7 @@ name: mooseng
 
 x-host: &host
   image: ${MOOSENG_IMAGE:-mooseng:0.1.0}
-  command: [mooseng, node, run, --first, node1, --uses, "2", --token-file, /join/token]
+  command: [mooseng, server, all, --first, node1, --uses, "2", --token-file, /join/token]
   restart: unless-stopped
 
 services:

@@ -178,7 +178,7 @@ class Cluster(Commands, contextlib.ExitStack):
         point.mkdir(exist_ok=True)
         defaults = {"state": self.root, "metadata": self.metadata}
         if export:
-            source = token_in(self.access_grant(point.name, export, *access.split()))
+            source = token_in(self.export_create(point.name, export, *access.split()))
             defaults |= {"metadata": None, "credential": f"{point}.pem"}
         line = (host or self).run_mount.line(*filter(None, [source]), point, **defaults | flags)
         self.mounts[point] = host.spawn(line, group=group) if host else self.spawn(line, point.name, group=group)
@@ -188,7 +188,7 @@ class Cluster(Commands, contextlib.ExitStack):
     def credential(self, principal):
         """Returns the file of a new credential."""
         path = self.root / f"{principal.replace('/', '-')}.pem"
-        self.credential_fetch(token_in(self.credential_token(principal)), out=path)
+        self.token_redeem(token_in(self.token_create(principal)), out=path)
         return path
 
     def run_commands_on(self, host):
@@ -240,7 +240,7 @@ class Host(Commands):
     def set_up_line(self, token=None, **flags):
         """The command that creates a cluster, or with a token joins one."""
         flags |= {"root": self.root, "name": self.name, "address": self.address}
-        return self.node_join.line(token, **flags) if token else self.cluster_init.line(**flags)
+        return self.host_join.line(token, **flags) if token else self.cluster_init.line(**flags)
 
     def set_up(self, token=None, **flags):
         """Runs that command, and returns its output."""
@@ -250,7 +250,7 @@ class Host(Commands):
     def start(self, *roles, **flags):
         """Starts the servers "meta" and "chunk", or the named ones."""
         for role in roles or ("meta", "chunk"):
-            command, file = (self.run_meta, "node.toml") if role == "meta" else (self.run_chunk, "chunk.toml")
+            command, file = (self.run_meta, "host.toml") if role == "meta" else (self.run_chunk, "chunk.toml")
             self.servers[role] = self.spawn(command.line(config=self.settings / file, **flags))
 
     def spawn(self, line, **options):

@@ -39,7 +39,7 @@ def make_newer_build(binary, copy):
     data, mark = binary.read_bytes(), b"mooseng test level: "
     copy.write_bytes(data.replace(mark + b"0", mark + b"1"))
     copy.chmod(0o755)
-    assert Commands(copy).upgrade_levels() != Commands(binary).upgrade_levels(), "the copy has no further level"
+    assert Commands(copy).version() != Commands(binary).version(), "the copy has no further level"
     return copy
 
 

@@ -87,7 +87,7 @@ class LinkedCluster(Cluster):
         hosts = [LinkedHost(self, f"host{number}") for number in range(1, size + 1)]
         self.run_commands_on(hosts[0])
         for number, host in enumerate(hosts):
-            token = token_in(self.node_token(chunks_only=number >= voters)) if number else None
+            token = token_in(self.token_create_host(chunks_only=number >= voters)) if number else None
             host.set_up(token, yes=True, disk=[f"disk{disk}={host.root}/disk{disk}" for disk in range(disks)])
             if number < voters:
                 host.start("meta", lost_after=lost_after)
@@ -114,8 +114,8 @@ class LinkedCluster(Cluster):
         secret.write_text("aws_access_key_id = id\naws_secret_access_key = key\n")
         flags = {"secret": secret, "endpoint": endpoint, "credential": self.hosts[0].settings / "operator.pem", "yes": True}
         for host in self.hosts:
-            self.node_add_bucket("cloud", "s3://bucket/cluster", root=host.root, **flags)
-        self.class_define("cold", "copies=2", "after=1s on=cloud")
+            self.bucket_add("cloud", "s3://bucket/cluster", root=host.root, **flags)
+        self.class_create("cold", "copies=2", "after=1s on=cloud")
         self.class_set("/", "cold")
 
     def bytes_in_bucket(self):

@@ -13,21 +13,21 @@ groups:
         expr: max by (group) (mooseng_group_is_leader) == 0
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "Metadata group {{ $labels.group }} has no leader. Run `mooseng group ls`."}
+        annotations: {summary: "Metadata group {{ $labels.group }} has no leader. Run `mooseng cluster group ls`."}
       - alert: MooseNGDataUnreadable
         expr: mooseng_cluster_slices_unavailable + mooseng_cluster_slices_lost > 0
         labels: {severity: critical}
-        annotations: {summary: "{{ $value }} slices cannot be read. Run `mooseng file ls --unreadable`."}
+        annotations: {summary: "{{ $value }} slices cannot be read. Run `mooseng file find --unreadable`."}
       - alert: MooseNGDataAtRisk
         expr: mooseng_cluster_slices_at_risk > 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "{{ $value }} slices survive no further loss. Run `mooseng file ls --at-risk`."}
+        annotations: {summary: "{{ $value }} slices survive no further loss. Run `mooseng file find --at-risk`."}
       - alert: MooseNGDataInOneFailureDomain
         expr: mooseng_cluster_classes_at_risk > 0
         for: 1h
         labels: {severity: warning}
-        annotations: {summary: "The loss of one {{ $labels.domain }} makes data unreadable. Run `mooseng file ls --at-risk`."}
+        annotations: {summary: "The loss of one {{ $labels.domain }} makes data unreadable. Run `mooseng file find --at-risk`."}
       - alert: MooseNGDataUnderReplicated
         expr: mooseng_cluster_slices_under_replicated > 0
         for: 1h
@@ -209,4 +209,4 @@ groups:
         expr: mooseng_cluster_conflicts > 0
         for: 1h
         labels: {severity: info}
-        annotations: {summary: "{{ $value }} conflicts await a decision. Run `mooseng conflict ls`."}
+        annotations: {summary: "{{ $value }} conflicts await a decision. Run `mooseng volume conflict ls`."}

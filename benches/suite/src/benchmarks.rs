@@ -124,7 +124,7 @@ pub(crate) fn select(names: &[String], profile: Profile) -> Result<Vec<&'static 
         return Err(Error::Invalid(if std::path::Path::new(&unknown).exists() {
             format!("benchmarks: `{unknown}` is a path; write `mooseng bench run default {unknown}`")
         } else {
-            format!("benchmarks: `{unknown}` is unknown; see `mooseng bench list`")
+            format!("benchmarks: `{unknown}` is unknown; see `mooseng bench ls`")
         }));
     }
     Ok(CATALOG.iter().filter(|description| names.iter().any(|name| description.matches(name))).collect())

@@ -22,7 +22,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(about = None, long_about = None)]
 pub struct Request {
-    /// Benchmarks or kinds, separated by commas; see `mooseng bench list` [default: a short selection]
+    /// Benchmarks or kinds, separated by commas; see `mooseng bench ls` [default: a short selection]
     #[arg(value_delimiter = ',', num_args = 1, action = clap::ArgAction::Set)]
     pub benchmarks: Vec<String>,
     /// Directories, binaries of mooseng, or mooseng, moosefs, minio, seaweedfs, memory and disk; the first is the baseline

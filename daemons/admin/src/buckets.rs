@@ -31,7 +31,7 @@ fn remedy(state: BucketState) -> Option<&'static str> {
         BucketState::Failing => "check the secret's permissions, and the bucket's quota",
         BucketState::Unreachable => "check the object store and the network",
         BucketState::Denied => {
-            "check the clock there, or run `mooseng node add-bucket` there with a valid secret"
+            "check the clock there, or run `mooseng disk bucket add` there with a valid secret"
         }
         BucketState::Unidentified => "check that the object store has its data, or restore that object",
     })
@@ -48,7 +48,7 @@ pub fn judge(report: &LeaderReport) -> Option<Topic> {
             && !shown(report).any(|bucket| bucket.label == label.as_str())
         {
             let text = format!(
-                "no chunk server serves the bucket {label} of class {}; run `mooseng node add-bucket`, or define the \
+                "no chunk server serves the bucket {label} of class {}; run `mooseng disk bucket add`, or define the \
                  class without it",
                 class.name
             );
@@ -72,14 +72,14 @@ fn judge_bucket(topic: &mut Topic, bucket: &BucketHealth) {
         let mut text = format!("reads of the {size} in the bucket {name} wait");
         if bucket.servers.is_empty() {
             text.push_str(
-                "; start a chunk server that has its secret, or run `mooseng node add-bucket` on a host",
+                "; start a chunk server that has its secret, or run `mooseng disk bucket add` on a host",
             );
         }
         topic.reasons.push((Level::Error, text));
     }
     if bucket.damaged > 0 {
         let text = format!(
-            "the bucket {name} has lost or damaged {}; restore them there, or the files that `mooseng file ls \
+            "the bucket {name} has lost or damaged {}; restore them there, or the files that `mooseng file find \
              --unreadable` lists",
             count(bucket.damaged, "object")
         );

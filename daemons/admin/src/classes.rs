@@ -168,7 +168,7 @@ fn shortage(class: &str, stage: &Stage, pool: Pool) -> Option<String> {
         )
     };
     Some(format!(
-        "{name} {state}, so {consequence}; {remedy}, or change the class with `mooseng class define`"
+        "{name} {state}, so {consequence}; {remedy}, or change the class with `mooseng class create`"
     ))
 }
 
@@ -177,7 +177,7 @@ pub fn warnings(report: &LeaderReport) -> Vec<(Level, String)> {
     if report.rewrites_stalled_ms >= STALL_MS_MAX {
         let line = format!(
             "rewrites have made no progress for {}; `mooseng class ls` shows which are due; they wait for repairs, for \
-             space, which `mooseng backup --release` may free, and for a worker, whose errors are in the logs of the chunk servers",
+             space, which `mooseng backup release` may free, and for a worker, whose errors are in the logs of the chunk servers",
             long_duration(report.rewrites_stalled_ms)
         );
         lines.push((Level::Warning, line));

@@ -79,7 +79,7 @@ pub fn warnings(report: &LeaderReport) -> Vec<HistoryWarning> {
     if history.sweep_lag_ms >= SWEEP_LAG_MS_MAX {
         let text = format!(
             "the sweep is {} behind, so data that no snapshot needs still take space; check the leaders with \
-             `mooseng group ls`, or take snapshots less often",
+             `mooseng cluster group ls`, or take snapshots less often",
             human_duration(history.sweep_lag_ms)
         );
         warnings.push(HistoryWarning { kind: "sweep_behind", text });

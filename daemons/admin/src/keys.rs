@@ -63,7 +63,7 @@ pub(crate) fn facts(report: &KeyReport) -> Vec<String> {
         let slices = count(used.slices - used.held_slices, "slice");
         let size = human_size(used.bytes);
         facts.push(format!(
-            "{size} in {slices} are erased with their key; to free the space, remove the files of `mooseng file ls --unreadable`"
+            "{size} in {slices} are erased with their key; to free the space, remove the files of `mooseng file find --unreadable`"
         ));
     }
     facts

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 const ANNOUNCEMENT_PAUSE_MS: u64 = 1_000;
 const SILENT_MS_MAX: u64 = 10_000;
-/// Garbage stays for 10 s. With a larger lag, `restore --latest` can find data deleted.
+/// Garbage stays for 10 s. With a larger lag, `cluster restore --latest` can find data deleted.
 const LAG_MS_MAX: u64 = 5_000;
 const FEED_LAG_MS_MAX: u64 = 60_000;
 const HOOK_LAG_MS_MAX: u64 = 600_000;
@@ -155,7 +155,7 @@ fn troubles(report: &LeaderReport, status: &MetaloggerStatus) -> Vec<(Trouble, S
         };
         let text = format!(
             "has been silent for {}; run {start}, or retire its name for good with \
-             `mooseng credential revoke metalogger/{}`",
+             `mooseng security credential revoke metalogger/{}`",
             human_duration(status.silent_ms),
             status.name
         );
@@ -225,7 +225,7 @@ fn late_hooks(cursors: &[NamedCursorLag]) -> Option<String> {
     };
     Some(format!(
         "has the hook {name} {} behind{others}; see `systemctl status mooseng-hook@{name}` where it runs, or end it with \
-         `mooseng watch --name {name} --forget`",
+         `mooseng file watch --name {name} --forget`",
         human_duration(*lag_ms)
     ))
 }
@@ -248,13 +248,13 @@ fn overdue_point(report: &LeaderReport) -> Option<String> {
     }
     match failures.first() {
         Some(failure) => Some(format!(
-            "{newest}, and {}; a point needs a leader of each group, so see `mooseng group ls` and {LOG}",
+            "{newest}, and {}; a point needs a leader of each group, so see `mooseng cluster group ls` and {LOG}",
             failure.detail
         )),
         None => has_points.then(|| {
             format!(
                 "{newest}, and no metalogger runs; start one, or release the data of all points with \
-                 `mooseng set points.keep off`"
+                 `mooseng config set points.keep off`"
             )
         }),
     }

@@ -78,7 +78,7 @@ pub fn warning(report: &LeaderReport) -> Option<String> {
     let server = report.rebalance.map(|rebalance| rebalance.failing_server).filter(|server| *server != 0)?;
     Some(format!(
         "moves to server {server} keep failing; check its log, disk and network, or run \
-         `mooseng node drain {server}` or `mooseng rebalance stop`"
+         `mooseng disk drain {server}` or `mooseng disk rebalance stop`"
     ))
 }
 

@@ -16,7 +16,7 @@ pub(crate) type Result<T, E = ConsoleError> = std::result::Result<T, E>;
 pub enum ConsoleError {
     #[error("{0}")]
     Invalid(String),
-    #[error("{0}; `mooseng console login` prints a new link")]
+    #[error("{0}; `mooseng token create console` prints a new link")]
     SignedOut(&'static str),
     #[error("{0}")]
     Denied(String),

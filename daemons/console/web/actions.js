@@ -100,7 +100,7 @@ export const drain = ({ source, server, parts, part_bytes }) =>
       h("small", "Copies of the same data are kept in different racks and on different hosts. If no such place is left, the drain waits. " +
         "With this option, copies may share a rack or host, whose failure then hits several at once.")),
     verb: "Start drain",
-    command: ({ racks }) => `node drain ${server}${racks ? " --ignore-racks" : ""}`,
+    command: ({ racks }) => `disk drain ${server}${racks ? " --ignore-racks" : ""}`,
     call: ({ racks }) => ["POST", `servers/${server}/drain`, { ignore_racks: Boolean(racks) }],
   });
 
@@ -109,7 +109,7 @@ export const cancelDrain = ({ server }) =>
     title: `Stop the drain of chunk server ${server}`,
     effect: "It takes new data again. Parts that have moved stay where they are.",
     verb: "Stop drain",
-    command: () => `node drain ${server} --cancel`,
+    command: () => `disk drain ${server} --cancel`,
     call: () => ["DELETE", `servers/${server}/drain`],
   });
 
@@ -122,7 +122,7 @@ export const startMaintenance = ({ server }) =>
       check("force", "Force it, even if data become unreadable while it is down"),
     ],
     verb: "Start maintenance",
-    command: ({ minutes, force }) => `node maintenance ${server} ${minutes}m${force ? " --force" : ""}`,
+    command: ({ minutes, force }) => `disk maintenance ${server} ${minutes}m${force ? " --force" : ""}`,
     call: ({ minutes, force }) => ["POST", `servers/${server}/maintenance`, { minutes: +minutes, force: Boolean(force) }],
   });
 
@@ -131,7 +131,7 @@ export const endMaintenance = ({ server }) =>
     title: `End the maintenance of chunk server ${server}`,
     effect: "If it stays silent, it counts as lost, and other servers rebuild its parts.",
     verb: "End maintenance",
-    command: () => `node maintenance ${server} off`,
+    command: () => `disk maintenance ${server} off`,
     call: () => ["DELETE", `servers/${server}/maintenance`],
   });
 
@@ -139,10 +139,10 @@ export const retire = ({ server, host, parts, state: condition }) =>
   confirm({
     title: `Retire chunk server ${server}`,
     effect: `This removes it from ${host} for good, and cannot be undone. The cluster refuses if that would lose data. ` +
-      "To replace its disk, run “mooseng node add-disk” on that host afterwards.",
+      "To replace its disk, run “mooseng disk add” on that host afterwards.",
     warnings: () => [parts > 0 && condition !== "lost" && `it still holds ${count(parts, "part")}. Drain it first.`],
     verb: "Retire",
-    command: () => `node retire ${server}`,
+    command: () => `disk rm ${server}`,
     call: () => ["POST", `servers/${server}/retire`],
     then: (done) => {
       toast(sentence(done.message));
@@ -156,7 +156,7 @@ export const replaceHost = ({ host, host_number }) =>
     effect: "You get a command with which a new computer takes its place. Nothing changes until that joins. " +
       "Then the old host's data and vote move elsewhere, and all its servers are removed for good.",
     verb: "Create token",
-    command: () => `node replace ${host_number}`,
+    command: () => `host replace ${host_number}`,
     call: () => ["POST", `hosts/${host_number}/replace`],
   });
 
@@ -166,7 +166,7 @@ export const rebalance = () =>
     effect: "Parts move from full chunk servers to emptier ones. Repairs and drains go first.",
     fields: input("percent", "One server may stay fuller than another by (%)", { type: "number", min: 1, max: 100, value: 5, required: true }),
     verb: "Start rebalance",
-    command: ({ percent }) => `rebalance start --threshold ${percent}`,
+    command: ({ percent }) => `disk rebalance start --threshold ${percent}`,
     call: ({ percent }) => ["POST", "rebalance", { threshold_percent: +percent }],
   });
 
@@ -175,7 +175,7 @@ export const stopRebalance = () =>
     title: "Stop the rebalance",
     effect: "Parts that have moved stay where they are.",
     verb: "Stop rebalance",
-    command: () => "rebalance stop",
+    command: () => "disk rebalance stop",
     call: () => ["DELETE", "rebalance"],
   });
 
@@ -188,7 +188,7 @@ export const addHost = () =>
       ["with-metadata", "Yes, as a voter or standby, or to add memory"],
     ]),
     verb: "Create token",
-    command: ({ admits }) => `node token --${admits}`,
+    command: ({ admits }) => `token create host --${admits}`,
     call: ({ admits }) => ["POST", "tokens", { admits }],
   });
 
@@ -198,7 +198,7 @@ export const addUser = () =>
     effect: "An operator may do everything. A reader changes nothing, and sees no file names. An auditor reads the audit log, with all file names, and nothing else.",
     fields: [input("name", "Name", { required: true }), menu("role", "Role", [["reader", "Reader"], ["auditor", "Auditor"], ["operator", "Operator"]])],
     verb: "Create token",
-    command: ({ role, name }) => `credential token ${quoted(`${role}/${name || "NAME"}`)}`,
+    command: ({ role, name }) => `token create ${quoted(`${role}/${name || "NAME"}`)}`,
     call: ({ role, name }) => ["POST", "tokens", { admits: `${role}/${name}` }],
   });
 
@@ -207,7 +207,7 @@ export const revokeToken = ({ id, admits }) =>
     title: "Revoke a token",
     effect: `It no longer admits ${admits}. Credentials that came from it stay valid.`,
     verb: "Revoke",
-    command: () => `node token --revoke ${id.slice(0, 16)}`,
+    command: () => `token rm ${id.slice(0, 16)}`,
     call: () => ["DELETE", `tokens/${id}`],
   });
 
@@ -218,7 +218,7 @@ export const moveLeader = ({ group, leader, replicas }) =>
     fields: menu("server", "New leader",
       replicas.filter(({ server, votes }) => votes && server !== leader).map(({ server }) => [server, `Metadata server ${server}`])),
     verb: "Move leader",
-    command: ({ server }) => `group move ${group} --to ${server}`,
+    command: ({ server }) => `cluster group lead ${group} --to ${server}`,
     call: ({ server }) => ["POST", `groups/${group}/leader`, { server: +server }],
   });
 
@@ -228,7 +228,7 @@ export const evict = (session) =>
     effect: `${clientName(session)} loses its ${count(session.locks, "lock")}, and may lose writes that it has not synced. ` +
       "If it still runs, it opens a new session.",
     verb: "Evict",
-    command: () => `session evict ${session.session}`,
+    command: () => `cluster session evict ${session.session}`,
     call: () => ["DELETE", `sessions/${session.session}`],
   });
 
@@ -245,7 +245,7 @@ export const grant = (directory) =>
     ],
     verb: "Grant",
     command: ({ name, path, squash, writable, history }) =>
-      `access grant ${quoted(name || "NAME")} ${quoted(path)} ${writable ? "rw" : "ro"} squash=${squash}` +
+      `export create ${quoted(name || "NAME")} ${quoted(path)} ${writable ? "rw" : "ro"} squash=${squash}` +
       (history ? " history" : ""),
     call: (values) =>
       ["POST", "exports", { ...values, writable: Boolean(values.writable), history: Boolean(values.history) }],
@@ -256,7 +256,7 @@ export const revokeExport = ({ name, sessions }) =>
     title: `Revoke the export of ${name}`,
     effect: `This ends ${count(sessions, "session")}, and makes the client's credential useless for good.`,
     verb: "Revoke",
-    command: () => `access revoke ${quoted(name)}`,
+    command: () => `export rm ${quoted(name)}`,
     call: () => ["DELETE", `exports/${encodeURIComponent(name)}`],
   });
 
@@ -290,7 +290,7 @@ export function defineClass({ name, stages = [], since, key } = {}) {
     ],
     verb: "Define class",
     command: (values) =>
-      ["class define", ...[values.name || "NAME", ...stagesOf(values)].map(quoted), values.read && "--since read",
+      ["class create", ...[values.name || "NAME", ...stagesOf(values)].map(quoted), values.read && "--age-from read",
         values.key && `--key ${quoted(values.key)}`, values.force && "--force"].filter(Boolean).join(" "),
     call: (values) => ["POST", "classes",
       { name: values.name, stages: stagesOf(values), since: values.read ? "read" : "write", key: values.key || null, force: Boolean(values.force) }],

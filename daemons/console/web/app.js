@@ -121,7 +121,7 @@ function welcome() {
     h("h1.brand", brand()),
     state.signedOut && notice("warning", state.signedOut),
     h("p", "To sign in, run this on a computer with a credential of the cluster, and open the link that it prints:"),
-    h(".command", h("code", "mooseng console login")));
+    h(".command", h("code", "mooseng token create console")));
 }
 
 async function start() {

@@ -74,7 +74,7 @@ function results({ lines, next, metalogger }) {
 
 function cursors(metaloggers) {
   const rows = metaloggers.flatMap(({ name, cursors }) => cursors.map((cursor) => ({ ...cursor, metalogger: name })));
-  if (!rows.length) return empty("There is none. `mooseng watch PATH --name NAME` creates one, as each hook does.");
+  if (!rows.length) return empty("There is none. `mooseng file watch PATH --name NAME` creates one, as each hook does.");
   return table("cursors", rows, [
     { name: "Name", value: ({ name }) => name, cell: ({ name }) => h("b", name) },
     { name: "Metalogger", value: ({ metalogger }) => metalogger },
@@ -85,7 +85,7 @@ function cursors(metaloggers) {
 
 function search(metaloggers) {
   const names = metaloggers.filter(({ address }) => address).map(({ name }) => [name, `Metalogger ${name}`]);
-  if (!metaloggers.length) return card("Audit log", null, empty("The audit log needs a metalogger. `mooseng metalogger --help` shows how to run one."));
+  if (!metaloggers.length) return card("Audit log", null, empty("The audit log needs a metalogger. `mooseng server metalogger --help` shows how to run one."));
   const found = resource("audit-log", Object.fromEntries([...FILTERS, "metalogger", "after"].map((name) => [name, parameter(name)])));
   const source = names.length > 1 || parameter("metalogger")
     ? choice("Metalogger", "metalogger", [["", "Any metalogger"], ...names], { after: null })

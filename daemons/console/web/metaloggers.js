@@ -32,7 +32,7 @@ const COLUMNS = [
 
 function points({ times, period_ms, held_bytes, overdue }) {
   const aside = overdue ? badge("warning", "overdue") : period_ms > 0 && `every ${timeInWords(Math.ceil(period_ms / 1000))}, unless the cluster is idle`;
-  if (!times.length) return card("Restore points", aside, empty(period_ms ? "There is none yet." : "They are off. `mooseng set points.keep default` turns them on."));
+  if (!times.length) return card("Restore points", aside, empty(period_ms ? "There is none yet." : "They are off. `mooseng config reset points.keep` turns them on."));
   // The page shows local times, and `--at` takes UTC. So the command has the exact time of the chosen point.
   const chosen = times.includes(parameter("point")) ? parameter("point") : times.at(-1);
   const chip = (text) => h("a.chip", { href: changed({ point: text }), "aria-current": text === chosen && "true" }, time(text));
@@ -41,7 +41,7 @@ function points({ times, period_ms, held_bytes, overdue }) {
     Newest: `${duration(Math.max(Math.round((state.live.time_ms - Date.parse(times.at(-1))) / 1000), 1))} old`,
     "Held data": `${size(held_bytes)}, with those of backups`,
     Times: limited("points", times.toReversed(), 30, chips),
-    "To restore": h("code", `mooseng restore DIRECTORY --at ${chosen}`),
+    "To restore": h("code", `mooseng cluster restore DIRECTORY --at ${chosen}`),
   }));
 }
 
@@ -50,7 +50,7 @@ export function metaloggers() {
   return loaded(resource("metaloggers", {}, 1), (all) => {
     const list = all.length
       ? table("metaloggers", all, COLUMNS, ({ name }) => name)
-      : empty("None archives the logs, so only a backup survives the loss of all metadata servers. See `mooseng metalogger --help`.");
+      : empty("None archives the logs, so only a backup survives the loss of all metadata servers. See `mooseng server metalogger --help`.");
     const cards = [
       card("Metaloggers", all.length > 0 && state.user.operator && anchor("/events/audit", {}, "Audit log and cursors"), list),
       (all.length > 0 || held.count > 0) && points(held),

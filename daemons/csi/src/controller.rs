@@ -27,7 +27,7 @@ use tonic::{Code, Status};
 const MODE: u16 = 0o777;
 /// The claim that a clone was made from. A pod without privileges cannot change it.
 const SOURCE_XATTR: &str = "trusted.mooseng.source";
-const GRANT_REMEDY: &str = "repeat `mooseng access grant` with `rw squash=none quotas`, and name the class of each \
+const GRANT_REMEDY: &str = "repeat `mooseng export create` with `rw squash=none quotas`, and name the class of each \
                             StorageClass in `classes=`";
 
 pub struct Controller {

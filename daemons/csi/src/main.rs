@@ -47,7 +47,7 @@ enum Command {
         /// The Secret that keeps the credential, in the pod's namespace
         #[arg(long, value_name = "NAME")]
         secret: String,
-        /// Has a token from `mooseng access grant`; needed only until that is used
+        /// Has a token from `mooseng export create`; needed only until that is used
         #[arg(long, value_name = "FILE")]
         token_file: Option<PathBuf>,
     },

@@ -30,12 +30,12 @@ pub struct BrokeredExport {
 }
 
 impl BrokeredExport {
-    /// As `mooseng access key` prints it, such as `web.5f1c09ab`.
+    /// As `mooseng export keys` prints it, such as `web.5f1c09ab`.
     pub fn access_key(&self) -> &str {
         self.export.principal.name()
     }
 
-    /// As `mooseng access key` prints it: 40 hexadecimal digits.
+    /// As `mooseng export keys` prints it: 40 hexadecimal digits.
     pub fn secret_key(&self) -> String {
         to_hex(&self.secret.0[..20])
     }
@@ -70,7 +70,7 @@ impl Broker {
                 Ok(Self { connection, principal: own.principal, nonces: Arc::default() })
             }
             _ => Err(IdentityError::new(
-                "credential: is not a broker's; get one with `mooseng credential token broker/NAME`",
+                "credential: is not a broker's; get one with `mooseng token create broker/NAME`",
             )),
         }
     }

@@ -145,7 +145,7 @@ impl Connection {
         LeaderRoute::new(&self.env, self.configured.clone(), config, TIMEOUT).following(self.members.clone())
     }
 
-    /// The settings for [`Mount::open`]. `mooseng session ls` shows `program`.
+    /// The settings for [`Mount::open`]. `mooseng cluster session ls` shows `program`.
     pub fn mount_config(&self, program: &str) -> MountConfig {
         let mut config = MountConfig::new(SessionConfig {
             members: self.members.clone(),

@@ -51,7 +51,7 @@ pub fn host_name() -> String {
     std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
 }
 
-/// Describes this process for `mooseng session ls`.
+/// Describes this process for `mooseng cluster session ls`.
 pub fn client_info(program: &str) -> ClientInfo {
     ClientInfo {
         program: program.to_owned(),

@@ -1,4 +1,4 @@
-//! Both ends of `mooseng cache`. It reads extended attributes, so the kernel names the file and the user.
+//! Both ends of `mooseng file cache`. It reads extended attributes, so the kernel names the file and the user.
 //!
 //! ```text
 //! system.mooseng.cache.stats           bytes, max bytes, hit bytes, miss bytes, errors

@@ -68,7 +68,7 @@ impl FileNames {
         let number = file.raw();
         match self.0.get().and_then(|find| find(file)) {
             Some(path) => format!("{}: {what} (inode {number})", path.to_string_lossy().escape_debug()),
-            None => format!("inode {number}: {what}; `mooseng file which {number}` names the file"),
+            None => format!("inode {number}: {what}; `mooseng file find {number}` names the file"),
         }
     }
 }

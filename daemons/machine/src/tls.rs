@@ -209,7 +209,7 @@ impl Keyring {
                 "the server's certificate has expired; renew it, or correct this host's clock".to_owned()
             }
             (InvalidCertificate(_), _) => format!(
-                "{FOREIGN_SERVER}; use its credential or token, or another address. After `mooseng ca rotate`, get a \
+                "{FOREIGN_SERVER}; use its credential or token, or another address. After `mooseng security ca rotate`, get a \
                  new credential"
             ),
             (AlertReceived(CertificateExpired), Some(Claims { principal, validity, .. })) => {

@@ -232,7 +232,7 @@ fn malformed_input_closes_the_connection(cluster: &Cluster) {
         }
     }
     assert_eq!(processes(), before, "a server restarted");
-    cluster.run_ok(&["ns", "ls", "/"]);
+    cluster.run_ok(&["debug", "ns", "ls", "/"]);
 }
 
 /// A conflicting `mooseng up`, or a mount of the wrong cluster or server, fails with a one-line error.
@@ -297,7 +297,7 @@ fn chunk_servers_register(cluster: &Cluster) {
 #[test]
 fn a_server_that_lost_its_disk_rejoins_as_a_new_replica() {
     let cluster = Cluster::start();
-    cluster.run_ok(&["ns", "mkdir", "/before"]);
+    cluster.run_ok(&["debug", "ns", "mkdir", "/before"]);
     let port = cluster.port;
     let directory = cluster.stop();
     std::fs::remove_dir_all(directory.path().join("meta-2")).expect("wipe the disk");
@@ -312,7 +312,7 @@ fn a_server_that_lost_its_disk_rejoins_as_a_new_replica() {
         groups.values().all(|group| group["voters"] == json!([1, 3, replica])) && have_converged(groups)
     };
     wait_for("server 2 rejoins", || cluster.groups(), has_rejoined);
-    assert_eq!(cluster.run_ok(&["ns", "ls", "/"]), "before\n");
+    assert_eq!(cluster.run_ok(&["debug", "ns", "ls", "/"]), "before\n");
     // Some replicas may still be applying the session of `ls`. Compare hashes only at equal applied indexes.
     let groups = wait_for("the applied indexes converge", || cluster.groups(), have_converged);
     let hashes: BTreeSet<_> = groups.values().map(|group| group["state_hash"].to_string()).collect();
@@ -360,7 +360,7 @@ fn a_full_disk_refuses_growth_and_nothing_else() {
     let directory = TempDir::beneath(disk.0.path());
     let cluster = Cluster::start_in(directory, free_port());
     for name in ["/kept", "/removed"] {
-        cluster.run_ok(&["ns", "mkdir", name]);
+        cluster.run_ok(&["debug", "ns", "mkdir", name]);
     }
     let wait_for_space = |expected: &str| {
         let all_agree =
@@ -380,36 +380,39 @@ fn a_full_disk_refuses_growth_and_nothing_else() {
         assert!(began.elapsed() < WAIT_MAX, "{arguments:?}: {:?}", began.elapsed());
         output
     };
-    for growth in [&["ns", "mkdir", "/new"][..], &["ns", "create", "/kept/file"]] {
+    for growth in [&["debug", "ns", "mkdir", "/new"][..], &["debug", "ns", "create", "/kept/file"]] {
         let Output { status, stderr, .. } = run_without_timeout(growth);
         let line = String::from_utf8_lossy(&stderr);
         assert!(!status.success() && line.contains("no space on the metadata servers"), "{line}");
     }
-    for change in [&["ns", "rmdir", "/removed"][..], &["ns", "mv", "/kept", "/moved"]] {
+    for change in [&["debug", "ns", "rmdir", "/removed"][..], &["debug", "ns", "mv", "/kept", "/moved"]] {
         let output = run_without_timeout(change);
         assert!(output.status.success(), "{change:?}: {output:?}");
     }
-    let listed = run_without_timeout(&["ns", "ls", "/"]);
+    let listed = run_without_timeout(&["debug", "ns", "ls", "/"]);
     assert!(listed.status.success() && listed.stdout == b"moved\n", "{listed:?}");
     std::fs::remove_file(fill).expect("unlink");
     // The leader learns of the followers' free space after a short delay.
-    wait_until("growth resumes", || cluster.run(&["ns", "mkdir", "/new"]).status.success());
+    wait_until("growth resumes", || cluster.run(&["debug", "ns", "mkdir", "/new"]).status.success());
     cluster.stop();
 }
 
 fn namespace_commands_work(cluster: &Cluster) {
-    cluster.run_ok(&["ns", "mkdir", "-p", "/a/b"]);
-    cluster.run_ok(&["ns", "mkdir", "-p", "/a/b"]);
-    cluster.run_ok(&["ns", "create", "/a/file", "--mode", "0640"]);
-    cluster.run_ok(&["ns", "ln", "/a/file", "/a/b/other"]);
-    cluster.run_ok(&["ns", "mv", "/a/file", "/a/moved"]);
-    assert_eq!(cluster.run_ok(&["ns", "ls", "/a"]).lines().collect::<BTreeSet<_>>(), ["b", "moved"].into());
-    let stat = cluster.json(&["ns", "stat", "/a/b/other"]);
+    cluster.run_ok(&["debug", "ns", "mkdir", "-p", "/a/b"]);
+    cluster.run_ok(&["debug", "ns", "mkdir", "-p", "/a/b"]);
+    cluster.run_ok(&["debug", "ns", "create", "/a/file", "--mode", "0640"]);
+    cluster.run_ok(&["debug", "ns", "ln", "/a/file", "/a/b/other"]);
+    cluster.run_ok(&["debug", "ns", "mv", "/a/file", "/a/moved"]);
+    assert_eq!(
+        cluster.run_ok(&["debug", "ns", "ls", "/a"]).lines().collect::<BTreeSet<_>>(),
+        ["b", "moved"].into()
+    );
+    let stat = cluster.json(&["debug", "ns", "stat", "/a/b/other"]);
     assert_eq!((&stat["links"], &stat["mode"]), (&2.into(), &"0640".into()));
     for (arguments, expected) in [
-        (["ns", "rmdir", "/a"], "mooseng: /a: the directory is not empty\n"),
-        (["ns", "rm", "/a/none"], "mooseng: /a/none: no such entry\n"),
-        (["ns", "mkdir", "/a"], "mooseng: /a: already exists\n"),
+        (["debug", "ns", "rmdir", "/a"], "mooseng: /a: the directory is not empty\n"),
+        (["debug", "ns", "rm", "/a/none"], "mooseng: /a/none: no such entry\n"),
+        (["debug", "ns", "mkdir", "/a"], "mooseng: /a: already exists\n"),
     ] {
         assert_eq!(failure(cluster.run(&arguments)), (Some(1), expected.to_owned()));
     }
@@ -419,9 +422,12 @@ fn namespace_commands_work(cluster: &Cluster) {
 /// A command exits silently when its stdout is closed, as with `| head -1`.
 fn closed_stdout_exits_silently(cluster: &Cluster) {
     let server = cluster.servers()[0].to_string();
-    for arguments in
-        [&["ns", "ls", "-l", "/a"][..], &["ns", "stat", "/a"], &["status"], &["status", "--json"]]
-    {
+    for arguments in [
+        &["debug", "ns", "ls", "-l", "/a"][..],
+        &["debug", "ns", "stat", "/a"],
+        &["status"],
+        &["status", "--json"],
+    ] {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         drop(reader);
         let output =

@@ -67,11 +67,14 @@ fn assert_usage_errors(cases: &[(&str, &str)]) {
 
 #[test]
 fn missing_or_invalid_settings_are_rejected() {
-    let meta = |options: &str| format!("meta --data x --server 1 --listen a:1 {options}");
+    let meta = |options: &str| format!("server meta --data x --server 1 --listen a:1 {options}");
     assert_usage_errors(&[
-        ("meta", "data: not set; pass --data, set MOOSENG_META_DATA, or write `data = …` under [meta]"),
         (
-            "meta --data x --server 0",
+            "server meta",
+            "data: not set; pass --data, set MOOSENG_META_DATA, or write `data = …` under [meta]",
+        ),
+        (
+            "server meta --data x --server 0",
             r#"server: "0" (command line) is not a valid ID; use a server ID of 1 or more"#,
         ),
         ("up --servers 2", r#"servers: "2" (command line) is not supported; use 1, 3 or 5"#),
@@ -85,15 +88,15 @@ fn missing_or_invalid_settings_are_rejected() {
         ),
         (&meta("--lost-after 1s"), r#"lost-after: "1s" (command line) is too small; use 3s or more"#),
         (
-            "chunk --data x --server 101 --listen a:1 --metadata a:2 --repair-rate 3MiB",
+            "server chunk --data x --server 101 --listen a:1 --metadata a:2 --repair-rate 3MiB",
             r#"repair-rate: "3MiB" (command line) would nearly stop repair; use 4MiB or more"#,
         ),
         (
-            "chunk --data x --server 101 --listen a:1 --metadata a:2 --repair-share 101%",
+            "server chunk --data x --server 101 --listen a:1 --metadata a:2 --repair-share 101%",
             r#"repair-share: "101%" (command line) is out of range; use a number from 1 to 100"#,
         ),
-        ("up --groups 0", r#"groups: "0" (command line) is not supported; use 1 to 64"#),
-        ("up --groups 65540", r#"groups: "65540" (command line) is not supported; use 1 to 64"#),
+        ("up --raft-groups 0", r#"raft-groups: "0" (command line) is not supported; use 1 to 64"#),
+        ("up --raft-groups 65540", r#"raft-groups: "65540" (command line) is not supported; use 1 to 64"#),
         (
             "up --remote-directories 101",
             r#"remote-directories: "101" (command line) is not a percentage; use 0 to 100"#,
@@ -174,13 +177,13 @@ fn negative_values_are_rejected() {
 /// Chunk servers register themselves, so no option lists them.
 #[test]
 fn invalid_chunk_server_options_are_rejected() {
-    let chunk = ["chunk", "--data", "x", "--server", "1", "--listen", "a:1"];
+    let chunk = ["server", "chunk", "--data", "x", "--server", "1", "--listen", "a:1"];
     assert_usage_errors(&[
         ("mount --chunks 1=127.0.0.1:9431 /", "unexpected argument '--chunks' found; see --help"),
         ("status --chunk-servers 127.0.0.1:9431", "unexpected argument '--chunk-servers' found; see --help"),
         (
             &chunk.join(" "),
-            "metadata: not set; pass --metadata, set MOOSENG_CHUNK_METADATA, or write `metadata = …` under [chunk]",
+            "metadata: not set; pass --metadata, set MOOSENG_METADATA, or write `metadata = …` under [chunk]",
         ),
         (
             &(chunk.join(" ") + " --metadata 127.0.0.1"),
@@ -218,7 +221,7 @@ fn invalid_config_files_are_rejected() {
     let file = directory.path().join("mooseng.toml");
     let path = file.to_str().expect("UTF-8");
     let sections =
-        "use [node], [meta], [chunk], [mount], [client], [up], [console], [gateway], [metalogger], [watch]";
+        "use [host], [meta], [chunk], [mount], [client], [up], [console], [gateway], [metalogger], [watch]";
     let kinds = "use a string, an integer, true or false, or a list of strings";
     for (text, expected) in [
         (&b"[up\n"[..], format!("{path}: line 1: unclosed table, expected `]`; correct that line")),
@@ -307,11 +310,11 @@ fn each_role_reads_its_config_section() {
     std::fs::write(&file, text).expect("the file is written");
     let path = file.to_str().expect("UTF-8");
     let lost = format!("mooseng: lost-after: \"1s\" (in {path}) is too small; use 3s or more");
-    assert_refused(&["meta", "--config", path], 2, &lost);
+    assert_refused(&["server", "meta", "--config", path], 2, &lost);
     let scrub = format!("mooseng: scrub-rate: \"0\" (in {path}) would disable scrubbing; use 1KiB or more");
-    assert_refused(&["chunk", "--config", path], 2, &scrub);
+    assert_refused(&["server", "chunk", "--config", path], 2, &scrub);
     assert_refused(
-        &["chunk", "--config", path, "--server", "0"],
+        &["server", "chunk", "--config", path, "--server", "0"],
         2,
         "mooseng: server: \"0\" (command line) is not a valid ID; use a server ID of 1 or more",
     );
@@ -325,7 +328,7 @@ fn invalid_classes_and_relative_paths_are_rejected() {
     assert_eq!(code, Some(2), "{line}");
     assert!(line.starts_with("mooseng: class: `ec=0+2` is not a storage class: write copies=N"), "{line}");
     assert_eq!(line.matches("ec=0+2").count(), 1, "{line}");
-    let (code, line) = refusal(&["file", "info", "relative"]);
+    let (code, line) = refusal(&["file", "show", "relative"]);
     assert_eq!(code, Some(2), "{line}");
     assert!(line.contains("the path must start with `/`"), "{line}");
 }
@@ -336,6 +339,7 @@ fn a_server_creates_no_store_where_a_disk_may_be_missing() {
     for data in [point.as_str().to_owned(), format!("{}/below", point.as_str())] {
         for (role, peers) in [("meta", "--join"), ("chunk", "--metadata")] {
             let (code, line) = refusal(&[
+                "server",
                 role,
                 "--data",
                 &data,
@@ -363,11 +367,11 @@ fn mismatched_metadata_directories_are_rejected() {
     let directory = TempDir::fresh();
     let data = directory.path().join("data");
     let path = data.to_str().expect("UTF-8");
-    let meta = ["meta", "--data", path, "--listen", "127.0.0.1:9", "--server"];
+    let meta = ["server", "meta", "--data", path, "--listen", "127.0.0.1:9", "--server"];
     let meta = |server: &'static str| [&meta[..], &[server]].concat();
     assert_fails(
         &[&meta("1")[..], &["--create"]].concat(),
-        "identity: not found; run `mooseng cluster init` or `mooseng node join` first. If this server has lost its \
+        "identity: not found; run `mooseng cluster init` or `mooseng host join` first. If this server has lost its \
          disk, name another one with --join",
     );
     group::create(&data, "127.0.0.1:9999", 1);
@@ -380,15 +384,24 @@ fn mismatched_metadata_directories_are_rejected() {
     assert!(line.ends_with(", another cluster; point the server at its own"), "{line}");
     let empty = directory.path().join("empty");
     std::fs::create_dir(&empty).expect("a directory");
-    let joins =
-        ["meta", "--data", empty.to_str().expect("UTF-8"), "--server", "2", "--join", "127.0.0.1:9999"];
+    let joins = [
+        "server",
+        "meta",
+        "--data",
+        empty.to_str().expect("UTF-8"),
+        "--server",
+        "2",
+        "--join",
+        "127.0.0.1:9999",
+    ];
     assert_fails(
         &[&joins[..], &["--create", "--listen", "0.0.0.0:9"]].concat(),
         "listen: cannot join a group with the wildcard address 0.0.0.0:9; listen at \
          an address of this computer, or set advertise",
     );
     // A chunk server may not use a metadata server's directory, even with the same ID.
-    let chunk = ["chunk", "--data", path, "--server", "1", "--listen", "127.0.0.1:9", "--metadata", "a:1"];
+    let chunk =
+        ["server", "chunk", "--data", path, "--server", "1", "--listen", "127.0.0.1:9", "--metadata", "a:1"];
     assert_fails(
         &chunk,
         "identity: the data directory does not belong to a chunk server; point each server at its own",
@@ -400,7 +413,7 @@ fn mismatched_metadata_directories_are_rejected() {
 fn invalid_server_settings_are_rejected() {
     let directory = TempDir::fresh();
     let data = directory.path().join("data");
-    let meta = ["meta", "--data", data.to_str().expect("UTF-8"), "--server", "1"];
+    let meta = ["server", "meta", "--data", data.to_str().expect("UTF-8"), "--server", "1"];
     for (options, expected) in [
         (
             &["--advertise", "a:1", "--listen", "a:2"][..],
@@ -450,7 +463,7 @@ fn invalid_hosts_are_rejected_before_anything_is_written() {
             &["cluster", "init", "--name", "a", "--address", "a", "--port", "9431"],
             "chunk-port: is the metadata server's; ",
         ),
-        (&["node", "join", "mooseng1.9c1f"], "token: is incomplete; "),
+        (&["host", "join", "mooseng1.9c1f"], "token: is incomplete; "),
         (&["format"], "unrecognized subcommand 'format'"),
     ] {
         let (code, line) = refusal(&[arguments, &["--root", root.as_str()]].concat());
@@ -461,8 +474,18 @@ fn invalid_hosts_are_rejected_before_anything_is_written() {
 
 /// Spawns a metadata server. As the only voter, it soon becomes leader.
 fn start_single(path: &str, address: &str) -> KillOnDrop {
-    let mut command =
-        mooseng(&["meta", "--data", path, "--server", "1", "--listen", address, "--snapshot-every", "5"]);
+    let mut command = mooseng(&[
+        "server",
+        "meta",
+        "--data",
+        path,
+        "--server",
+        "1",
+        "--listen",
+        address,
+        "--snapshot-every",
+        "5",
+    ]);
     KillOnDrop(command.stderr(Stdio::null()).spawn().expect("the binary starts"))
 }
 
@@ -498,7 +521,7 @@ fn a_newer_snapshot_is_rejected_and_left_intact() {
     let server = start_single(path, &address);
     let mut count = 0;
     wait_until("a snapshot is taken", || {
-        run(&["ns", "mkdir", &format!("/d{count}")]);
+        run(&["debug", "ns", "mkdir", &format!("/d{count}")]);
         count += 1;
         snapshot_in(directory.path()).is_some()
     });
@@ -513,7 +536,7 @@ fn a_newer_snapshot_is_rejected_and_left_intact() {
     newer[length - 4..length].copy_from_slice(&checksum.to_le_bytes());
     std::fs::write(&snapshot, newer).expect("write");
     let before = contents(directory.path());
-    let meta = ["meta", "--data", path, "--server", "1", "--listen", &address];
+    let meta = ["server", "meta", "--data", path, "--server", "1", "--listen", &address];
     for _ in 0..2 {
         assert_fails(
             &meta,
@@ -526,7 +549,7 @@ fn a_newer_snapshot_is_rejected_and_left_intact() {
     assert!(contents(directory.path()) == before, "the data directory was modified");
     std::fs::write(&snapshot, ours).expect("write");
     let server = start_single(path, &address);
-    assert_eq!(run(&["ns", "ls", "/"]).lines().count(), count, "the namespace is unchanged");
+    assert_eq!(run(&["debug", "ns", "ls", "/"]).lines().count(), count, "the namespace is unchanged");
     drop(server);
 }
 
@@ -538,7 +561,7 @@ fn a_port_in_use_is_reported() {
     let address = taken.local_addr().expect("local address").to_string();
     group::create(directory.path(), &address, 1);
     assert_fails(
-        &["meta", "--data", path, "--server", "1", "--listen", &address],
+        &["server", "meta", "--data", path, "--server", "1", "--listen", &address],
         &format!("{address}: cannot listen: the port is in use; free it, or choose another"),
     );
 }
@@ -547,7 +570,7 @@ fn a_port_in_use_is_reported() {
 #[test]
 #[cfg(target_env = "gnu")]
 fn no_exit_handler_runs() {
-    for (argument, expected) in [("--version", 0), ("meta", 2)] {
+    for (argument, expected) in [("--version", 0), ("server", 2)] {
         let output = mooseng(&[argument]).env("LD_DEBUG", "files").output().expect("the binary starts");
         let (code, loader_log) = failure(output);
         assert_eq!(code, Some(expected));
@@ -558,8 +581,8 @@ fn no_exit_handler_runs() {
 #[test]
 fn unreachable_servers_are_reported() {
     let options = ["--metadata", "127.0.0.1:1", "--timeout", "300ms"];
-    let (code, line) = refusal(&[&["ns", "ls", "/"][..], &options].concat());
-    assert_eq!(code, Some(1));
+    let (code, line) = refusal(&[&["debug", "ns", "ls", "/"][..], &options].concat());
+    assert_eq!(code, Some(3));
     let expected = "mooseng: the metadata service could not be reached in time, and nothing was done";
     assert!(line.starts_with(expected), "{line}");
 }
@@ -571,7 +594,17 @@ fn mismatched_chunk_directories_are_rejected() {
     let path = directory.as_str();
     let address = support::address().to_string();
     let chunk = |server, cluster| {
-        let own = ["chunk", "--create", "--data", path, "--listen", &address, "--metadata", "127.0.0.1:1"];
+        let own = [
+            "server",
+            "chunk",
+            "--create",
+            "--data",
+            path,
+            "--listen",
+            &address,
+            "--metadata",
+            "127.0.0.1:1",
+        ];
         [&own[..], &["--segment", "1MiB", "--server", server, "--cluster", cluster]].concat()
     };
     let mut first = mooseng(&chunk("101", "5")).stderr(Stdio::piped()).spawn().expect("the binary starts");
@@ -597,7 +630,7 @@ fn mismatched_chunk_directories_are_rejected() {
     );
     drop(taken);
     assert_fails(
-        &["meta", "--data", path, "--server", "101", "--listen", &address],
+        &["server", "meta", "--data", path, "--server", "101", "--listen", &address],
         "identity: the data directory does not belong to a metadata server; point each server at its own",
     );
     assert!(!directory.path().join("journal").exists(), "nothing is created");
@@ -609,7 +642,7 @@ fn a_metadata_directory_of_another_version_is_rejected_and_left_intact() {
     let directory = TempDir::fresh();
     let address = support::address().to_string();
     group::create(directory.path(), &address, 1);
-    let meta = ["meta", "--data", directory.as_str(), "--server", "1", "--listen", &address];
+    let meta = ["server", "meta", "--data", directory.as_str(), "--server", "1", "--listen", &address];
     assert_other_versions_are_rejected(directory.path(), &meta);
 }
 

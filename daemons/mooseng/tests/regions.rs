@@ -125,21 +125,21 @@ async fn attack(data: &Path) {
             client.operate(&BodyOnly {}, Body::Bytes(order.to_bytes()), env.clock().now() + CALL_MAX).await;
         assert!(reply.is_err(), "{principal}");
     }
-    let root = binary::stdout(run("ns stat /"));
+    let root = binary::stdout(run("debug ns stat /"));
     merge_malformed(&own, &session).await;
     let mut attempts = (0..600).inspect(|_| std::thread::sleep(Duration::from_millis(100)));
     assert!(
         attempts.any(|_| String::from_utf8_lossy(&run("status").stdout).contains("volume resync /shared"))
     );
-    assert_eq!(binary::stdout(run("ns stat /")), root);
+    assert_eq!(binary::stdout(run("debug ns stat /")), root);
     for line in [
-        "ns mkdir /mirror/works --region r2",
-        "ns stat /mirror/works",
-        "ns mkdir /shared/later --region r2",
-        "volume resync /shared --wait 5m",
-        "volume sync /shared --wait 5m",
-        "ns stat /shared/later",
-        "region remove r2 --yes",
+        "debug ns mkdir /mirror/works --region r2",
+        "debug ns stat /mirror/works",
+        "debug ns mkdir /shared/later --region r2",
+        "volume resync /shared --wait=5m --yes",
+        "volume sync /shared --wait=5m",
+        "debug ns stat /shared/later",
+        "region rm r2 --yes",
     ] {
         binary::stdout(run(line));
     }
@@ -155,7 +155,7 @@ fn strangers_get_nothing_and_a_malformed_change_stops_one_volume() {
     let data = TempDir::fresh();
     let log = data.path().join("up.log");
     let mut command = binary::mooseng(&["up", "--data", data.as_str()]);
-    command.args("--regions 2 --groups 4 --servers 1 --chunks 2 --mount none --console none".split(' '));
+    command.args("--regions 2 --raft-groups 4 --servers 1 --chunks 2 --mount none --console none".split(' '));
     command.stdout(Stdio::piped()).stderr(std::fs::File::create(&log).unwrap());
     let mut up = Up(command.spawn().unwrap());
     let mut lines = BufReader::new(up.0.stdout.take().unwrap()).lines();

@@ -3,7 +3,7 @@
 image: mooseng:0.1.0
 imagePullSecrets: []
 
-# From `mooseng access grant k8s /k8s rw squash=none quotas deny=mkdev classes=…`. The provisioner uses it once.
+# From `mooseng export create k8s /k8s rw squash=none quotas deny=mkdev classes=…`. The provisioner uses it once.
 # Pass it with --set-file, so that no command line has it.
 token: ""
 
@@ -39,7 +39,7 @@ servers:
   resources: {}
   # The node that creates the cluster, while there is no token.
   first: ""
-  # From `mooseng node token`, for all other nodes. Pass it with --set-file.
+  # From `mooseng token create host`, for all other nodes. Pass it with --set-file.
   token: ""
   # Directories of each node for file data. By default, one in /var/lib/mooseng.
   disks: []

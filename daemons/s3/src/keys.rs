@@ -92,7 +92,7 @@ impl Keys {
         let Ok(Ok(list)) = timeout(LIST_AGE_MAX, list.wait_for(decides)).await else {
             return Err(s3_error!(ServiceUnavailable, "the cluster does not answer"));
         };
-        let unknown = || s3_error!(InvalidAccessKeyId, "no export has this key; see `mooseng access key`");
+        let unknown = || s3_error!(InvalidAccessKeyId, "no export has this key; see `mooseng export keys`");
         list.keys.get(access_key).cloned().ok_or_else(unknown)
     }
 

@@ -19,13 +19,13 @@ pub(crate) async fn prepare(
     servers: &[String],
 ) -> Result<(Connection, String), Box<dyn Error>> {
     let user = process::own_caller();
-    let printed = mooseng(&format!("credential token broker/{NAME}"), servers).await?;
+    let printed = mooseng(&format!("token create broker/{NAME}"), servers).await?;
     let token = printed.split_whitespace().find_map(|word| word.parse::<Token>().ok());
     let token = token.ok_or("mooseng has printed no token; use the one of this version")?;
     let grant =
-        format!("access grant {NAME} / rw squash=all uid={} gid={} --broker {NAME}", user.uid, user.gid);
+        format!("export create {NAME} / rw squash=all uid={} gid={} --broker {NAME}", user.uid, user.gid);
     mooseng(&grant, servers).await?;
-    let variables = mooseng(&format!("access key {NAME}"), servers).await?;
+    let variables = mooseng(&format!("export keys {NAME}"), servers).await?;
 
     let nonce = random_bytes(&mut env.rng("nonce", 0));
     let credential = redeem(env, &token, nonce, Some(Role::Broker), TIMEOUT).await?.credential;

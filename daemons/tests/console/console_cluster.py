@@ -44,12 +44,12 @@ class ConsoleCluster(Cluster):
         if "port" not in flags:
             self.take_ports()
             flags |= {"port": self.port, "chunk_port": self.port + 10, "gateway_port": self.port + 5 if "regions" in flags else None}
-            self.variables["MOOSENG_CLIENT_METADATA"] = f"127.0.0.1:{self.port}"
+            self.variables["MOOSENG_METADATA"] = f"127.0.0.1:{self.port}"
         self.variables["MOOSENG_BENCH_DATABASE"] = self.root / "bench.sqlite"
         self.variables["MOOSENG_CLIENT_TIMEOUT"] = "2m"
         if "regions" not in flags:
             # A frozen `up` cannot name it.
-            self.variables["MOOSENG_CLIENT_CREDENTIAL"] = self.data / "credentials/operator.pem"
+            self.variables["MOOSENG_CREDENTIAL"] = self.data / "credentials/operator.pem"
         self.point = flags.get("mount", self.data / "mount")
         self.spawn_up(**flags)
         self.first_link = self.printed_by_up(r"^console: (\S+)\s")[1]
@@ -72,12 +72,12 @@ class ConsoleCluster(Cluster):
         path = self.root / f"{principal.replace('/', '-')}.pem"
         if not path.exists():
             command = self.api.ok("POST", "tokens", json={"admits": principal})["command"]
-            self.credential_fetch(token_in(command), out=path)
+            self.token_redeem(token_in(command), out=path)
         return path
 
     def link(self, principal=None, url=None):
         credential = principal and self.credential(principal)
-        links = lambda: [link for link in self.console_login(credential=credential).split() if link.startswith(url or self.api.url)]
+        links = lambda: [link for link in self.token_create_console(credential=credential).split() if link.startswith(url or self.api.url)]
         return wait_until("the console has announced itself", links)[0]
 
     def wait_until_healthy(self):

@@ -83,4 +83,4 @@ def test_a_removed_tree_comes_back_and_a_reader_sees_no_name(cluster, operator):
     assert cluster.api.get("snapshots") == {"snapshots": [], "schedules": []}
     for directory in top, clone:
         shutil.rmtree(directory)
-    cluster.trash_purge("/")
+    cluster.trash_purge("/", yes=True)

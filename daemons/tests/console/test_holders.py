@@ -36,4 +36,4 @@ def test_a_lock_leads_to_its_holder_and_its_waiter(cluster, operator):
 def test_a_slice_is_spelled_as_on_its_disks(cluster):
     first = cluster.api.get("files", path="/db/base")["slices"][0]["slice"]
     assert list(cluster.data.glob(f"chunk-*/store/parts/{first}-*.part"))
-    assert cluster.file_which(first) == "/db/base\n"
+    assert cluster.file_find(first) == "/db/base\n"

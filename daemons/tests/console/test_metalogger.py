@@ -117,7 +117,7 @@ def test_a_named_cursor_shows_its_lag_until_it_is_forgotten(cluster, operator):
 
 def test_a_dead_metalogger_is_shown_until_it_returns(cluster, operator):
     operator.open("Metadata")
-    operator.sees(re.compile(r"mooseng restore DIRECTORY --at 20[-\d]+T[\d:.]+Z"))
+    operator.sees(re.compile(r"mooseng cluster restore DIRECTORY --at 20[-\d]+T[\d:.]+Z"))
     operator.check("metaloggers", LOOKS)
     with cluster.killed("metalogger"):
         operator.sees("has been silent for")

@@ -62,7 +62,7 @@ def test_a_killed_chunk_server_is_found(cluster, visit):
         operator.sees("Silent servers hold parts")
         operator.sees("counts as lost after 1 minute by default")
         operator.check("killed-overview", LOOKS)
-        assert operator.act("Start maintenance") == "node maintenance 103 30m".split()
+        assert operator.act("Start maintenance") == "disk maintenance 103 30m".split()
         operator.follow("Show server")
         operator.sees("It is in maintenance")
         cluster.run_printed(*operator.act("End maintenance"))
@@ -84,7 +84,7 @@ def test_a_killed_chunk_server_is_found(cluster, visit):
 def test_a_slowed_disk_is_found_and_drained(cluster, operator):
     with cluster.load(), cluster.slow_disk("chunk-104"):
         line = rf"fsync .*/home/{SECRET}.db +chunk server 104: disk \d"
-        wait_until("`trace slow` names the disk", lambda: re.search(line, cluster.trace_slow(since="20s")))
+        wait_until("`debug trace` names the disk", lambda: re.search(line, cluster.debug_trace(since="20s")))
         operator.open("Performance")
         operator.page.get_by_label("Time range").select_option("60")
         operator.page.get_by_label("Operation", exact=True).select_option("fsync")
@@ -94,7 +94,7 @@ def test_a_slowed_disk_is_found_and_drained(cluster, operator):
         notice = operator.main.locator(".notice", has_text="Chunk server 104 has a slow disk")
         expect(notice).to_be_visible()
         operator.check("slow-overview")
-        assert operator.act("Drain", notice) == "node drain 104".split()
+        assert operator.act("Drain", notice) == "disk drain 104".split()
         operator.open("Servers")
         expect(operator.row("chunk/104")).to_contain_text(re.compile("drain(ing|ed)"))
     operator.follow("chunk/104")
@@ -146,11 +146,11 @@ def test_actions_on_files_and_clients(cluster, operator):
     operator.follow("vm")
     operator.sees("web.img")
     commands = [operator.act("Set class", **{"class": "copies=3"}), operator.act("Set quota", bytes="1GiB")]
-    assert cluster.class_get("/vm") == "copies=3\n" and "1.0 GiB" in cluster.quota_get("/vm")
+    assert cluster.class_show("/vm") == "copies=3\n" and "1.0 GiB" in cluster.quota_show("/vm")
     for command in commands:
         cluster.run_printed(*command)
     assert operator.act("Grant access", name="laptop")[1].startswith("mooseng1.")
-    assert re.search("laptop .* /vm", cluster.access_ls())
+    assert re.search("laptop .* /vm", cluster.export_ls())
     operator.open("Clients")
     fetch = operator.act("Add a user", name="carl")
     operator.row("reader/carl").get_by_role("button").click()
@@ -159,16 +159,16 @@ def test_actions_on_files_and_clients(cluster, operator):
     operator.act("Revoke", operator.row("reader/carl"))
     assert cluster.run_printed.attempt(*fetch, out=cluster.root / "carl.pem").returncode == 1
     operator.act("Revoke", operator.row("/vm"))
-    assert "laptop" not in cluster.access_ls()
+    assert "laptop" not in cluster.export_ls()
     session = operator.act("Evict", operator.row(str(cluster.quiet_mount)))[-1]
     assert int(session) not in [one["session"] for one in cluster.session_ls.json()]
 
 
 def test_actions_on_servers_and_groups(cluster, operator):
     operator.open("Servers")
-    assert operator.act("Add a host")[:2] == ["node", "join"]
+    assert operator.act("Add a host")[:2] == ["host", "join"]
     operator.act("Rebalance", percent="77")
-    assert cluster.rebalance_status.json()["rebalance"]["threshold_percent"] == 77
+    assert cluster.rebalance_show.json()["rebalance"]["threshold_percent"] == 77
     cluster.api.ok("DELETE", "rebalance")
     operator.open("Metadata")
     leader = operator.act("Move leader")[-1]

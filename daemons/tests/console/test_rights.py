@@ -40,14 +40,14 @@ def test_a_link_works_once(cluster, visit):
 def test_a_reader_changes_nothing_and_sees_no_file_name(cluster):
     reader = Api(cluster.link("reader/anna"))
     with cluster.load(), cluster.slow_disk("chunk-101"):
-        wait_until("a slow call names the file", lambda: SECRET in cluster.trace_slow(limit=100))
+        wait_until("a slow call names the file", lambda: SECRET in cluster.debug_trace(limit=100))
     cluster.api.ok("POST", "files/class", json={"path": f"/home/{SECRET}.db", "class": "copies=2"})
     wait_until("the action is recorded", lambda: reader.get("audit", text="set the class"))
     for method, path in set(routes(cluster)) - {("DELETE", "login"), ("GET", "live")}:
         response = reader.send(method, path, params={"limit": 255})
         assert response.status_code == (200 if method == "GET" and path in FOR_READERS else 403), (method, path)
         assert SECRET not in response.text, path
-    slow = cluster.trace_slow(limit=100, credential=cluster.credential("reader/anna"))
+    slow = cluster.debug_trace(limit=100, credential=cluster.credential("reader/anna"))
     assert "inode " in slow and SECRET not in slow
 
 

@@ -9,7 +9,7 @@ from viewer import LOOKS
 
 
 def holders(cluster):
-    return [part["server"] for part in cluster.file_info.json("/file")["slices"][0]["parts"]]
+    return [part["server"] for part in cluster.file_show.json("/file")["slices"][0]["parts"]]
 
 
 @pytest.fixture(scope="module")
@@ -67,7 +67,7 @@ def test_a_server_is_retired_and_a_host_replaced(cluster, operator):
     server = holders(cluster)[0]
     operator.open("Servers")
     operator.follow(f"chunk/{server}")
-    assert operator.act("Replace host")[:2] == ["node", "join"]
+    assert operator.act("Replace host")[:2] == ["host", "join"]
     assert f"the successor of host {server - 100}" in [token["admits"] for token in cluster.api.get("tokens")]
     refused(operator, "Retire", "still holds parts")
     operator.check("retire")
@@ -75,7 +75,7 @@ def test_a_server_is_retired_and_a_host_replaced(cluster, operator):
     operator.act("Drain")
     operator.sees("It is drained")
     operator.check("drained", LOOKS[1:3])
-    assert operator.act("Retire") == ["node", "retire", str(server)]
+    assert operator.act("Retire") == ["disk", "rm", str(server)]
     expect(operator.row("chunk/")).to_have_count(2)
 
 

@@ -436,14 +436,14 @@ def equal_sparse_files():
 
 
 def removal_by_a_stranger():
-    """`region remove` ends memberships only in the volumes of the region that runs it."""
+    """`region rm` ends memberships only in the volumes of the region that runs it."""
     with Regions() as regions:
         def peers(name):
             return [lag["region"] for lag in regions.volume(name)["lags"]]
 
         regions.volume_create("/private", regions="r1,r2")
         regions.volume_join("/private", region="r2")
-        regions.region_remove("r2", yes=True, region="r3")
+        regions.region_rm("r2", yes=True, region="r3")
         is_removed = wait_for(lambda: peers("/shared") == peers("/mirror") == ["r3"], 30)
         write(regions.path("r1", "private/file"), b"x")
         arrives = wait_for(regions.path("r2", "private/file").exists, 20)

@@ -264,10 +264,10 @@ def servers(machine):
     def wait_for_health():
         wait_until("both hosts serve", lambda: "2 of 2 alive" in operator("mooseng status"))
 
-    helm(servers={"token": token("mooseng node token")})
+    helm(servers={"token": token("mooseng token create host")})
     wait_for_health()
-    operator("mooseng ns mkdir --mode 700 /k8s; echo done")
-    helm(token=token("mooseng access grant k8s /k8s rw squash=none quotas deny=mkdev"))
+    operator("mooseng debug ns mkdir --mode 700 /k8s; echo done")
+    helm(token=token("mooseng export create k8s /k8s rw squash=none quotas deny=mkdev"))
     claim("data", "8Mi")
     pod("one", "node1", "data")
     pod("two", "node2", "data")
@@ -277,5 +277,5 @@ def servers(machine):
     # New pods use the nodes' files, and join no second time.
     kubectl("delete", "pods", "--selector=app.kubernetes.io/component=servers")
     wait_for_health()
-    assert len(re.findall(r"(?m)^node\d ", operator("mooseng node ls"))) == 2
+    assert len(re.findall(r"(?m)^node\d ", operator("mooseng host ls"))) == 2
     assert sh("two", "md5sum /data/file") == sh("one", "md5sum /data/file")

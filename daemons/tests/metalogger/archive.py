@@ -39,7 +39,7 @@ def seconds_until_archived(cluster, logger, path=None):
 def check_complete(cluster, logger, gaps=0):
     logger.catch_up()
     wait_until("the lag is small", lambda: report(cluster, logger.name)["lag_ms"] < 1_000)
-    cluster.archive_verify(logger.data)
+    cluster.backup_verify(logger.data)
     assert report(cluster, logger.name)["gaps"] == gaps, report(cluster, logger.name)
 
 
@@ -49,8 +49,8 @@ def demo(cluster):
     wait_until("the archive has a backup", lambda: list(data.glob("archive/*.backup")))
     write(point / "hello", b"world")
     wait_until("the event is there", lambda: any(b'"/hello"' in path.read_bytes() for path in data.glob("events/*.jsonl")))
-    assert "backup" in cluster.archive_ls(data)
-    cluster.archive_verify(data)
+    assert "backup" in cluster.backup_show(data)
+    cluster.backup_verify(data)
     assert report(cluster, "up")["gaps"] == 0
     assert {path.stat().st_mode & 0o777 for path in [data, *data.rglob("*")]} == {0o600, 0o700}
     credential = cluster.root / "data/credentials/metalogger.pem"
@@ -83,7 +83,7 @@ def archive_through_kills(cluster):
     print(f"{len(closed)} closed files; {seconds:.2f} s from a start until a change is archived")
     check_complete(cluster, logger)
     run("rsync", "-a", f"{logger.data}/", cluster.root / "copy")
-    cluster.archive_verify(cluster.root / "copy")
+    cluster.backup_verify(cluster.root / "copy")
 
 
 def archive_lag(cluster):
@@ -131,13 +131,13 @@ def archive_follows_groups(cluster):
     point = cluster.start(remote_directories=100)
     logger = cluster.metalogger()
     writer = load(point)
-    cluster.group_add()
+    cluster.group_create()
     cluster.slot_move("0-2047", to=5)
     writer.wait_for_progress(20)
     logger.kill()
-    cluster.group_remove(2)
+    cluster.group_rm(2)
     logger.start()
-    cluster.group_remove(5)
+    cluster.group_rm(5)
     count = writer.finish(20)
     time.sleep(8)
     check_complete(cluster, logger)
@@ -160,7 +160,7 @@ def a_loss_is_a_gap(cluster):
     wait_until("status shows the gap", lambda: report(cluster)["gaps"] == 1)
     logger.catch_up("events")
     assert any("no server has the entries" in event.get("detail", "") for event in logger.events() if event["op"] == "gap")
-    assert "gap" in cluster.archive_ls(logger.data)
+    assert "gap" in cluster.backup_show(logger.data)
 
 
 def archive_is_of_one_cluster(cluster):

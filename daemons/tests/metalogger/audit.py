@@ -1,4 +1,4 @@
-"""The audit log: its lines, its losses, the reports, `audit verify`, and other programs that read it."""
+"""The audit log: its lines, its losses, the reports, `security audit verify`, and other programs that read it."""
 import csv
 import io
 import json
@@ -17,7 +17,7 @@ ODD_NAMES = [b'a\n{"op":"remove","path":"x"}', b'quote",\\', b"\xff\xfe", b"x;=1
 
 def export(cluster, name, path, *options):
     """Returns the mount point of a new export, and its token."""
-    token = token_in(cluster.access_grant(name, path, *options))
+    token = token_in(cluster.export_create(name, path, *options))
     return cluster.mount(name=name, source=token, credential=cluster.root / f"{name}.pem"), token
 
 
@@ -51,9 +51,9 @@ def audit_shows_who_did_it(cluster):
     assert (access["mount/laptop"]["path"], access["mount/laptop"]["sessions"]) == ("/in", 1), access
     assert "audit" in access["mount/laptop"]["access"] and access["metalogger/logger"]["access"] == "all metadata", access
     anna, eva, reader = map(cluster.credential, ["operator/anna", "auditor/eva", "reader/grafana"])
-    cluster.access_revoke.check_refused("may not", "laptop", yes=True, credential=eva)
+    cluster.export_rm.check_refused("may not", "laptop", yes=True, credential=eva)
     cluster.audit_search.check_refused("may not", credential=reader)
-    cluster.access_revoke("laptop", yes=True, credential=anna)
+    cluster.export_rm("laptop", yes=True, credential=anna)
     assert "mount/laptop" not in cluster.audit_access()
     found(cluster, principal="operator/anna", op="call", credential=eva)
     logger.catch_up("events")

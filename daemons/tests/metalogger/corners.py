@@ -133,7 +133,7 @@ def verify_names_a_truncated_open_log(cluster):
     open_log, = logger.files("*.open")
     data = open_log.read_bytes()
     open_log.write_bytes(data[:len(data) // 3])
-    done = cluster.archive_verify.attempt(logger.data)
+    done = cluster.backup_verify.attempt(logger.data)
     assert open_log.name in done.stdout + done.stderr, done
 
 

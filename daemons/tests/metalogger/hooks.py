@@ -1,4 +1,4 @@
-"""`mooseng watch`: cursors, hooks, the manual's examples, and the same events by gRPC."""
+"""`mooseng file watch`: cursors, hooks, the manual's examples, and the same events by gRPC."""
 import hashlib
 import http.server
 import json
@@ -147,7 +147,7 @@ def cursors_continue_or_yield_a_gap(cluster):
 
 def watch_refuses_with_one_line(cluster):
     cluster.start()
-    cluster.watch.check_refused("start `mooseng metalogger`", "/")
+    cluster.watch.check_refused("start `mooseng server metalogger`", "/")
     cluster.metalogger().catch_up("events")
     cluster.watch.check_refused("path: ")
     cluster.watch.check_refused("from: ", "/", start="x")

@@ -1,4 +1,4 @@
-"""Restore points, `archive ls | verify`, and restores from the archive after all metadata disks are lost."""
+"""Restore points, `backup show | verify`, and restores from the archive after all metadata disks are lost."""
 import contextlib
 import errno
 import os
@@ -15,7 +15,7 @@ GARBAGE_SECONDS = 13
 
 
 def listing(cluster, directory):
-    return cluster.archive_ls.json(directory)
+    return cluster.backup_show.json(directory)
 
 
 def seconds(point):
@@ -94,7 +94,7 @@ def points_restore_a_database(cluster):
     database.close()
     time.sleep(1)
     destroy_metadata(cluster)
-    verdict = cluster.archive_verify.json(logger.data)
+    verdict = cluster.backup_verify.json(logger.data)
     assert verdict["points"] == len(listing(cluster, logger.data)["points"]) >= 3, verdict
     for chosen in second, first:
         assert f"restore point {chosen['number']} " in restore(cluster, logger.data, at=chosen["time"])
@@ -115,13 +115,13 @@ def latest_keeps_history_classes_and_keys(cluster):
     point, data = cluster.start(), os.urandom(MIB)
     logger = cluster.metalogger()
     cluster.key_create("acme")
-    cluster.class_define("acme", "copies=2", key="acme")
+    cluster.class_create("acme", "copies=2", key="acme")
     shell("mkdir acme; for n in $(seq 20); do mkdir d$n; echo $n > d$n/file; done", point)
     cluster.class_set("/acme", "acme")
     for name in "kept", "removed", "overwritten":
         write(point / "acme" / name, data)
     cluster.group_split(2)
-    cluster.group_remove(3)
+    cluster.group_rm(3)
     cluster.snapshot("/acme", "before")
     age(point)
     write(point / "acme/overwritten", b"new")
@@ -150,7 +150,7 @@ def points_outlive_rewrites_and_revocations(cluster):
     cluster.key_create("default")
     anna = cluster.credential("operator/anna")
     cluster.group_split(2)
-    cluster.group_remove(3)
+    cluster.group_rm(3)
     write(point / "file", data)
     chosen = next_point(cluster, logger)
     cluster.group_split(4)
@@ -159,7 +159,7 @@ def points_outlive_rewrites_and_revocations(cluster):
         file.write(bytes(3 * MIB + MIB // 2))
     run("sync", point)
     cluster.key_rotate("default", rewrite=True)
-    wait_until("only points need the key", lambda: "restore points" in cluster.key_destroy.attempt("default", 1).stderr)
+    wait_until("only points need the key", lambda: "restore points" in cluster.key_destroy.attempt("default", 1, yes=True).stderr)
     time.sleep(GARBAGE_SECONDS)
     destroy_metadata(cluster)
     assert "operator/anna" not in restore(cluster, logger.data, at=chosen["time"])
@@ -181,7 +181,7 @@ def verify_names_damaged_files(cluster):
     next_point(cluster, logger)
     logger.kill()
     destroy_metadata(cluster)
-    assert cluster.archive_verify(logger.data).startswith("INTACT")
+    assert cluster.backup_verify(logger.data).startswith("INTACT")
     (backup,), (log,), copy = logger.files("*.backup"), logger.files("*.log"), cluster.root / "copy"
 
     def flip(path):
@@ -195,7 +195,7 @@ def verify_names_damaged_files(cluster):
     for original, damage in (backup, flip), (backup, truncate), (log, os.unlink), (log, truncate), (log, flip):
         shutil.copytree(logger.data, copy, dirs_exist_ok=True)
         damage(copy / "archive" / original.name)
-        for done in cluster.archive_verify.attempt(copy), attempt_restore(cluster, copy, latest=True):
+        for done in cluster.backup_verify.attempt(copy), attempt_restore(cluster, copy, latest=True):
             assert done.returncode == 1 and original.name in done.stdout + done.stderr, (damage, done)
     assert attempt_restore(cluster, copy, latest=True, allow_damage=True, dry_run=True).returncode == 0
     assert "no restore point" in attempt_restore(cluster, copy, at="2020-01-01T00:00").stderr
@@ -220,7 +220,7 @@ def points_disturb_nothing(cluster):
     assert len({int(seconds(point)) for point in before}) == len(before) >= 4, before
     time.sleep(5)
     assert all(listing(cluster, logger.data)["points"][-3:] == before[-3:] for logger in loggers)
-    cluster.archive_verify(loggers[1].data)
+    cluster.backup_verify(loggers[1].data)
 
 
 def points_give_way_on_full_disks(cluster):

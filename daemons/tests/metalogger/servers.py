@@ -42,8 +42,8 @@ def the_two_roles_can_do_nothing_else(cluster):
     for credential in auditor, logger:
         cluster.trash_ls.check_refused("may not", "/", credential=credential)
         cluster.session_ls.check_refused("may not", credential=credential)
-        cluster.group_add.check_refused("may not", credential=credential)
-        cluster.credential_token.check_refused("may not", "operator/eva", credential=credential)
+        cluster.group_create.check_refused("may not", credential=credential)
+        cluster.token_create.check_refused("may not", "operator/eva", credential=credential)
         cluster.snapshot_create.check_refused("may not", "/", "one", credential=credential)
 
 

@@ -44,12 +44,12 @@ def wait_for_status(host, word, *texts):
 
 
 def newest_level(host):
-    return int(host.call("mooseng upgrade levels").stdout.split()[1])
+    return int(host.call("mooseng --version").stdout.split()[-1])
 
 
 def running_servers(host):
     """The servers that answer the leader now."""
-    status = host.call("mooseng upgrade status --json")
+    status = host.call("mooseng cluster upgrade show --json")
     servers = json.loads(status.stdout)["servers"] if status.returncode == 0 else []
     return [server for server in servers if server["state"] == "running"]
 

@@ -15,7 +15,7 @@ def kill(regions, region):
 
 
 def wipe(regions, pattern):
-    """Leaves empty stores, as `node add-disk` creates them."""
+    """Leaves empty stores, as `disk add` creates them."""
     for directory in regions.data.glob(pattern):
         identity = (directory / "identity").read_bytes()
         shutil.rmtree(directory)
@@ -40,8 +40,8 @@ def write_to_all_volumes(regions, name, data):
 def lost_home(regions):
     """A mount falls back to r2, whose operator then gives r1 up."""
     regions.start()
-    token = token_in(regions.credential_token("operator/spare", region="r2"))
-    regions.credential_fetch(token, out="r2.pem", region=None)
+    token = token_in(regions.token_create("operator/spare", region="r2"))
+    regions.token_redeem(token, out="r2.pem", region=None)
     regions.mount(name="moving", source="127.0.0.1:9421:/shared", fallback="r2.pem")
     write("moving/before", b"r1")
     regions.sync("shared")
@@ -50,7 +50,7 @@ def lost_home(regions):
     assert Path("moving/before").read_bytes() == b"r1" and regions.path("r2", "shared/after").read_bytes() == b"r2"
     regions.volume_promote.json("/mirror", force=True, wait="5m", region="r2")
     regions.region_promote.json(force=True, region="r2")
-    regions.region_remove.json("r1", yes=True, region="r2")
+    regions.region_rm.json("r1", yes=True, region="r2")
     for volume in VOLUMES:
         write(regions.path("r3", f"{volume}/later"), b"r3")
         regions.volume_sync.json(f"/{volume}", wait="5m", region="r2")
@@ -68,7 +68,7 @@ def returning_home(regions):
     regions.wan_heal.json()
     wait_until("r1 has the new state", lambda: os.path.exists(regions.path("r1", "mirror/later")))
     regions.check_equal("mirror")
-    regions.wait_for_reason("r1", "mooseng conflict")
+    regions.wait_for_reason("r1", "mooseng volume conflict")
     conflicts = {one["path"]: one["kind"] for one in regions.conflict_ls.json()}
     assert conflicts == {"/mirror/unsent": "unsent", "/mirror/unsent-changes.txt": "unsent"}, conflicts
     regions.conflict_resolve.json("/mirror/unsent-changes.txt", keep="other")
@@ -127,7 +127,7 @@ def restore(regions):
     for volume in VOLUMES:
         regions.wait_for_reason("r3", f"mooseng volume resync /{volume}")
         assert refusal(os.mkdir, regions.path("r3", f"{volume}/back")) == errno.EROFS
-        regions.volume_resync.json(f"/{volume}", wait="5m", region="r3")
+        regions.volume_resync.json(f"/{volume}", wait="5m", region="r3", yes=True)
         write(regions.path("r3", f"{volume}/back"), data)
         regions.check_equal(volume)
         assert sorted(os.listdir(regions.path("r1", volume))) == ["after", "back", "before"]
@@ -152,8 +152,8 @@ def forced_restore(regions):
         regions.volume_promote.json(f"/{volume}", force=True, wait="5m", region="r3")
         for region in "r1", "r2":
             # Without --from, it may refuse, but must not copy the old history.
-            if not regions.volume_resync.ask(f"/{volume}", wait="5m", region=region):
-                regions.volume_resync.json(f"/{volume}", source="r3", wait="5m", region=region)
+            if not regions.volume_resync.ask(f"/{volume}", wait="5m", region=region, yes=True):
+                regions.volume_resync.json(f"/{volume}", source="r3", wait="5m", region=region, yes=True)
         write(regions.path("r2", f"{volume}/back"), data)
         regions.check_equal(volume)
         assert sorted(os.listdir(regions.path("r1", volume))) == ["back", "removed"]
@@ -171,7 +171,7 @@ def lost_site(regions):
     restore_r3(regions)
     for volume in VOLUMES:
         regions.wait_for_reason("r3", f"mooseng volume resync /{volume}")
-        regions.volume_resync.json(f"/{volume}", wait="5m", region="r3")
+        regions.volume_resync.json(f"/{volume}", wait="5m", region="r3", yes=True)
         file = regions.path("r3", f"{volume}/file")
         wait_until("the file is repaired", lambda: not refusal(file.read_bytes))
         assert file.read_bytes() == data

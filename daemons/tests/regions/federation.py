@@ -36,7 +36,7 @@ class Federation(Cluster):
         self.flags["region"] = "r1"
         (self.root / "mooseng").symlink_to(self.binary)
         os.environ["PATH"] = f"{self.root}:{os.environ['PATH']}"
-        os.environ["MOOSENG_CLIENT_METADATA"] = "127.0.0.1:9421,127.0.0.1:9422,127.0.0.1:9423"
+        os.environ["MOOSENG_METADATA"] = "127.0.0.1:9421,127.0.0.1:9422,127.0.0.1:9423"
         os.environ["MOOSENG_CLIENT_TIMEOUT"] = "60s"
         os.chdir(self.root)
 

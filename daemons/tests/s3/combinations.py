@@ -53,7 +53,7 @@ def classes_and_history(cluster):
     data = os.urandom(5 * MIB)
     upload = user.start_upload("/data/cold/new/key")
     parts = user.put_parts("/data/cold/new/key", upload, [data])
-    assert "ec=2+1" in cluster.file_info(f"/site/data/cold/new/.s3-{upload}/00001")
+    assert "ec=2+1" in cluster.file_show(f"/site/data/cold/new/.s3-{upload}/00001")
     age(bucket)
     user.complete("/data/cold/new/key", upload, parts).expect("200")
     etag = user.call("HEAD", "/data/cold/new/key").headers["etag"]
@@ -108,12 +108,12 @@ def certificates(cluster):
 
 
 def serve_region(cluster, regions, region, port):
-    token = token_in(regions.credential_token("broker/s3", region=region))
-    regions.credential_fetch(token, out=region, region=None)
-    regions.access_grant("all", "/", "rw", "squash=none", broker="s3", region=region)
+    token = token_in(regions.token_create("broker/s3", region=region))
+    regions.token_redeem(token, out=region, region=None)
+    regions.export_create("all", "/", "rw", "squash=none", broker="s3", region=region)
     cluster.launch(S3_BINARY, "--listen", f"127.0.0.1:{port}", "--credential", region)
     wait_until("the S3 server listens", lambda: is_listening(port))
-    return Client(port, *(line.split("=")[1] for line in regions.access_key("all", region=region).splitlines()))
+    return Client(port, *(line.split("=")[1] for line in regions.export_keys("all", region=region).splitlines()))
 
 
 def volumes(cluster):

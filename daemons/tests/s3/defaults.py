@@ -24,7 +24,7 @@ KEY = {"Bucket": "data", "Key": "key"}
 def default_boto3(client):
     import boto3
 
-    keys = {"aws_access_key_id": client.access_key, "aws_secret_access_key": client.secret_key}
+    keys = {"aws_access_key_id": client.export_keys, "aws_secret_access_key": client.secret_key}
     return boto3.client("s3", endpoint_url=client.url, region_name="us-east-1", **keys)
 
 
@@ -227,7 +227,7 @@ def encryption_header(cluster):
     client, s3 = start(cluster)
     client.put("/data/secret/").expect("200")
     cluster.key_create("acme")
-    cluster.class_define("acme", "copies=2", key="acme")
+    cluster.class_create("acme", "copies=2", key="acme")
     cluster.class_set("/data/secret", "acme")
     asked, text = {"ServerSideEncryption": "AES256"}, encoded(os.urandom(30))
     secret, body = {"Bucket": "data", "Key": "secret/new/key"}, text.encode() * 50_000
@@ -242,7 +242,7 @@ def encryption_header(cluster):
         assert error_of(call, **KEY, **asked) == "NotImplemented"
     assert error_of(s3.put_object, **secret, ServerSideEncryption="aws:kms") == "NotImplemented"
     assert all("ServerSideEncryption" not in reply for reply in (s3.copy_object(**KEY, CopySource=secret), s3.head_object(**KEY)))
-    assert "acme" not in cluster.class_get("/data/key")
+    assert "acme" not in cluster.class_show("/data/key")
     cluster.key_create("default")
     wait_until("the default key applies", lambda: not error_of(s3.put_object, **KEY, **asked))
 

@@ -53,7 +53,7 @@ def scanner(cluster):
     client.call("HEAD", "/data/pin", headers={"if-match": md5}).expect("412")
     for method in "GET", "DELETE":
         client.call(method, "/data/pin", query={"tagging": ""}).expect("403 AccessDenied")
-    token = cluster.access_grant("mounted", "/inbox", *ANNA, SCANNER).split()[-2]
+    token = cluster.export_create("mounted", "/inbox", *ANNA, SCANNER).split()[-2]
     point = cluster.mount(source=token, credential=cluster.root / "scanner.pem")
     (point / "data/written").write_text("by a mount")
     try:
@@ -76,7 +76,7 @@ def settings_stay(cluster):
     """No request removes a directory that has an export, snapshots, a quota, a class or an ACL of its own."""
     _, client = cluster.start_with_bucket()
     settings = {
-        "export": lambda path: cluster.access_grant(f"unused{len(path)}", path),
+        "export": lambda path: cluster.export_create(f"unused{len(path)}", path),
         "snapshot": lambda path: cluster.snapshot_create(path, "first"),
         "quota": lambda path: cluster.quota_set(path, inodes=9),
         "class": lambda path: cluster.class_set(path, "copies=3"),

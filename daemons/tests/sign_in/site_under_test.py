@@ -105,12 +105,12 @@ class Site(Cluster):
         self.slapd = self.start_slapd()
         self.spawn_up(mount=self.point)
         self.printed_by_up("^console: ")
-        token = token_in(self.credential_token("broker/sso", may="reader,operator"))
-        self.credential_fetch(token, out=self.root / "broker.pem")
+        token = token_in(self.token_create("broker/sso", may="reader,operator"))
+        self.token_redeem(token, out=self.root / "broker.pem")
         for name, options in {"anna": ["rw"], "ben": ["ro"]}.items():
             (self.point / name).mkdir()
-            self.access_grant(f"home-{name}", f"/{name}", *options, "squash=none", broker="sso")
-        self.access_grant("private", "/")
+            self.export_create(f"home-{name}", f"/{name}", *options, "squash=none", broker="sso")
+        self.export_create("private", "/")
         self.serve(9440)
         wait_until("the providers listen", lambda: listens(9450) and listens(9636))
 

@@ -229,10 +229,10 @@ def test_the_servers_enforce_the_export(site):
 
 
 def test_each_export_has_its_own_lasting_key(site):
-    keys = [site.access_key.json(name) for name in ("home-anna", "home-anna", "home-ben")]
+    keys = [site.export_keys.json(name) for name in ("home-anna", "home-anna", "home-ben")]
     assert keys[0] == keys[1] and keys[0]["secret_key"] != keys[2]["secret_key"]
-    assert "no export with a broker" in failure(*site.access_key.line("private"))
-    assert "credential token broker/typo" in failure(*site.access_grant.line("x", "/", broker="typo"))
+    assert "no export with a broker" in failure(*site.export_keys.line("private"))
+    assert "token create broker/typo" in failure(*site.export_create.line("x", "/", broker="typo"))
 
 
 def test_other_sites_and_plain_http_get_nothing(site):

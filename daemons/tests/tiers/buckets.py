@@ -63,7 +63,7 @@ class Store:
         return [f"/{key}" for key in re.findall("<Key>(.*?)</Key>", self.request("")) if "/parts/" in key]
 
     def add(self):
-        self.cluster.node_add_bucket("cloud", URL, **self.flags)
+        self.cluster.bucket_add("cloud", URL, **self.flags)
 
     def reasons(self):
         return "\n".join(reason["text"] for reason in self.cluster.status_json()["reasons"] if reason["topic"] == "buckets")
@@ -100,7 +100,7 @@ def restic_in_a_bucket(cluster):
         store.wait_for_reason("it is unreachable")
         store.start(store.password)
         store.wait_for_bytes(0.95 * LARGE_MIB * MIB)
-    wait_until("the marked file is there", lambda: "bucket cloud" in cluster.file_info("/cold/marked", verbose=True))
+    wait_until("the marked file is there", lambda: "bucket cloud" in cluster.file_show("/cold/marked", verbose=True))
     assert subprocess.run(["grep", "-rqsF", MARKER.strip(), store.top / "data"]).returncode == 1
     cluster.fsck(verify=True)
 
@@ -123,16 +123,16 @@ def restic_in_a_bucket(cluster):
 def bucket_mistakes(cluster):
     """Wrong commands, a secret that expires, and the way back to the disks."""
     store = Store(cluster)
-    cluster.class_define.check_refused("add-bucket", "cold", "copies=2", "after=1s on=cloud")
-    cluster.node_add_bucket.check_refused("create the bucket", "cloud", "s3://absent/one", **store.flags)
-    cluster.node_add_bucket.check_refused("label of disks", "hdd", URL, **store.flags)
+    cluster.class_create.check_refused("bucket add", "cold", "copies=2", "after=1s on=cloud")
+    cluster.bucket_add.check_refused("create the bucket", "cloud", "s3://absent/one", **store.flags)
+    cluster.bucket_add.check_refused("label of disks", "hdd", URL, **store.flags)
     store.write_secret("wrong")
-    cluster.node_add_bucket.check_refused("check the secret", "cloud", URL, **store.flags)
+    cluster.bucket_add.check_refused("check the secret", "cloud", URL, **store.flags)
     store.write_secret(store.password)
     store.add()
-    cluster.node_label.check_refused("label of a bucket", 101, "cloud")
-    cluster.node_add_bucket.check_refused("another bucket", "cloud", f"{URL}o", **store.flags)
-    cluster.node_add_bucket.check_refused("has the label cloud", "sky", URL, **store.flags)
+    cluster.disk_label.check_refused("label of a bucket", 101, "cloud")
+    cluster.bucket_add.check_refused("another bucket", "cloud", f"{URL}o", **store.flags)
+    cluster.bucket_add.check_refused("has the label cloud", "sky", URL, **store.flags)
     data = os.urandom(6 * MIB)
     write(make_directory(cluster, "cold", "copies=2", "after=1s on=cloud zstd") / "file", data)
     store.wait_for_bytes(len(data))
@@ -142,14 +142,14 @@ def bucket_mistakes(cluster):
     store.wait_for_reason("refuses the secret")
     store.add()
     wait_until("the new secret works", lambda: not store.reasons())
-    cluster.node_remove_bucket("cloud", yes=True, directory=store.flags["directory"])
+    cluster.bucket_rm("cloud", yes=True, directory=store.flags["directory"])
     store.wait_for_reason("start a chunk server that has its secret")
-    assert "NOT that bucket" in cluster.node_add_bucket.attempt("cloud", f"{URL}o", **store.flags).stdout
+    assert "NOT that bucket" in cluster.bucket_add.attempt("cloud", f"{URL}o", **store.flags).stdout
     store.add()
 
-    cluster.class_define("cold", "copies=2")
+    cluster.class_create("cold", "copies=2")
     wait_until("the bucket is empty", lambda: not store.objects())
-    cluster.node_remove_bucket("cloud", directory=store.flags["directory"])
+    cluster.bucket_rm("cloud", directory=store.flags["directory"])
     wait_until("`status` has no bucket", lambda: cluster.status_json()["buckets"] == [])
     assert (cluster.mount(name="second") / "cold/file").read_bytes() == data
 
@@ -181,7 +181,7 @@ def damaged_objects(cluster):
         done = subprocess.run(["cat", second / "cold" / name], capture_output=True)
         assert os.strerror(errno.EIO).encode() in done.stderr and data.startswith(done.stdout), done.stderr
     store.wait_for_reason("lost or damaged 3 objects")
-    assert cluster.file_ls.attempt(unreadable=True).stdout.count("/cold/") == 3
+    assert cluster.file_find.attempt(unreadable=True).stdout.count("/cold/") == 3
     assert cluster.fsck.attempt().returncode != 0
     for one in saved:
         put(*one)

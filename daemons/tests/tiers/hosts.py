@@ -15,12 +15,12 @@ FROZEN_SECONDS_MAX = 60
 
 class HostWithDisks(Host):
     def add_disks(self, *names):
-        self.cluster.node_add_disk(*(self.root / name for name in names), root=self.root, yes=True)
+        self.cluster.disk_add(*(self.root / name for name in names), root=self.root, yes=True)
         if "chunk" not in self.servers:
             self.start("chunk")
 
     def disk_states(self):
-        disks = self.cluster.node_ls.ask(disks=True) or []
+        disks = self.cluster.disk_ls.ask() or []
         return [disk["state"] for disk in disks if disk["host"] == self.name]
 
     def wait_for_disks(self, states):
@@ -77,7 +77,7 @@ def a_frozen_disk_stops_no_other(cluster):
     mount_ext4(cluster, host.root / "ext4")
     host.add_disks("ext4")
     host.wait_for_disks(["alive"] * 4)
-    cluster.group_add(count=3)
+    cluster.group_create(count=3)
     for group in 2, 3, 4:
         cluster.slot_move(f"{(group - 1) * 1_024}-{group * 1_024 - 1}", to=group)
     data = os.urandom(16 * MIB)
@@ -89,7 +89,7 @@ def a_frozen_disk_stops_no_other(cluster):
         assert f"hangs in {host.root}/ext4" in cluster.status()
         old = host.servers["chunk"]
         old.send_signal(signal.SIGUSR2)
-        wait_until("the permit is refused", lambda: "hangs" in cluster.upgrade_status.attempt().stdout)
+        wait_until("the permit is refused", lambda: "hangs" in cluster.upgrade_show.attempt().stdout)
         writer.wait_for_progress(1)
 
         began = time.monotonic()
@@ -120,15 +120,15 @@ def a_host_outlives_its_first_disk(cluster):
     data = os.urandom(32 * MIB)
     write(cluster.point / "before", data)
     writer = verifying_writer(cluster.point)
-    cluster.node_drain(102, wait=True)
-    assert "disks/d0.toml" in cluster.node_retire(102)
+    cluster.disk_drain(102, wait=True)
+    assert "disks/d0.toml" in cluster.disk_rm(102, yes=True)
     (host.settings / "disks/d0.toml").unlink()
     wait_until("the disk is closed", lambda: subprocess.run(["flock", "-n", host.root / "d0", "true"]).returncode == 0)
-    cluster.node_add_disk.check_refused("in a MooseNG mount", cluster.point / "disk", yes=True, root=host.root)
+    cluster.disk_add.check_refused("in a MooseNG mount", cluster.point / "disk", yes=True, root=host.root)
     identity = host.root / "d1/identity"
     own = identity.read_bytes()
     identity.write_bytes((host.root / "d2/identity").read_bytes())
-    cluster.node_add_disk.check_refused("mount the disk of server", host.root / "d1", yes=True, root=host.root)
+    cluster.disk_add.check_refused("mount the disk of server", host.root / "d1", yes=True, root=host.root)
     identity.write_bytes(own)
     host.add_disks("new")
     host.wait_for_disks(["alive"] * 3)

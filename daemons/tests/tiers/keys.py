@@ -56,10 +56,10 @@ def keys_rotate_under_load(cluster):
     with cluster.faults():
         writer = Writer(load, sleep_seconds=2)
         for version in 1, 2:
-            cluster.key_destroy.check_refused("is the current one", "default", version)
+            cluster.key_destroy.check_refused("is the current one", "default", version, yes=True)
             cluster.key_rotate("default", rewrite=True)
             # It must be refused until it is harmless.
-            wait_until("the version is destroyed", lambda: cluster.key_destroy.succeeds("default", version))
+            wait_until("the version is destroyed", lambda: cluster.key_destroy.succeeds("default", version, yes=True))
         writer.wait_for_progress(1)
         writer.finish()
     write(point / "inline", marked(3_000))
@@ -93,22 +93,22 @@ def keys_follow_their_format(cluster):
         assert not any(bytes.fromhex(secret) in path.read_bytes() for secret in secrets.split()), path
 
     cluster.key_rotate("default")
-    cluster.key_destroy.check_refused("--rewrite", "default", 1)
+    cluster.key_destroy.check_refused("--rewrite", "default", 1, yes=True)
     cluster.key_rotate("default", rewrite=True)
     wait_for_state(cluster, 1, "held")
-    cluster.key_destroy.check_refused("only backups", "default", 1)
+    cluster.key_destroy.check_refused("only backups", "default", 1, yes=True)
     cluster.backup_release(yes=True)
     wait_for_state(cluster, 1, "unused")
-    cluster.key_destroy("default", 1)
+    cluster.key_destroy("default", 1, yes=True)
     assert (cluster.mount(name="fresh") / "file").read_bytes() == plain
 
 
 def keys_erase_one_customer(cluster):
     point = start_encrypted(cluster)
-    cluster.class_define.check_refused("key create acme", "acme", "copies=2", key="acme")
+    cluster.class_create.check_refused("security key create acme", "acme", "copies=2", key="acme")
     cluster.key_create("acme")
     cluster.key_create.check_refused("exists", "acme")
-    cluster.class_define("acme", "copies=2", key="acme")
+    cluster.class_create("acme", "copies=2", key="acme")
     shell("mkdir acme other", point)
     cluster.class_set("/acme", "acme")
     lengths = {"large": MIB, "small": 100}
@@ -116,7 +116,7 @@ def keys_erase_one_customer(cluster):
         for name, length in lengths.items():
             write(point / directory / name, marked(length))
     cluster.snapshot_create("/acme", "before")
-    cluster.key_destroy.check_refused("still get acme", "acme")
+    cluster.key_destroy.check_refused("still get acme", "acme", yes=True)
     cluster.key_destroy.check_refused("has no version 1", "acme", 1, erase=True, yes=True)
     cluster.key_destroy("acme", erase=True, yes=True)
     write(point / "acme/new", marked(100))
@@ -129,12 +129,12 @@ def keys_erase_one_customer(cluster):
             except OSError as error:
                 assert error.errno == errno.EIO, error
     assert "erased with their key" in cluster.status()
-    assert sorted(cluster.file_ls(unreadable=True).split()) == ["/acme/large", "/acme/small"]
-    assert "key is destroyed" in cluster.file_info("/acme/large")
+    assert sorted(cluster.file_find(unreadable=True).split()) == ["/acme/large", "/acme/small"]
+    assert "key is destroyed" in cluster.file_show("/acme/large")
     wait_until("a later small write reaches the chunk servers", lambda: keys(cluster)["versions"][-1]["used"]["bytes"])
     assert (fresh / "acme/new").read_bytes() == marked(100)
     cluster.class_set("/acme", "copies=2", recursive=True)
-    cluster.snapshot_rm("/acme", "before")
+    cluster.snapshot_rm("/acme", "before", yes=True)
     cluster.check_all_returns()
 
 
@@ -181,7 +181,7 @@ def keys_of_a_new_host(cluster):
     root = cluster.root
     cluster.variables["MOOSENG_CREDENTIALS"] = root / "etc/mooseng"
     printed = cluster.cluster_init(address="127.0.0.2", root=root)
-    commands = [line.split()[1:] for line in printed.splitlines() if line.startswith(("  mooseng meta", "  mooseng chunk"))]
+    commands = [line.split()[1:] for line in printed.splitlines() if line.startswith(("  mooseng server meta", "  mooseng server chunk"))]
     meta, _ = (cluster.spawn(cluster.line(*command)) for command in commands)
     cluster.wait_for_chunk_servers(1)
     cluster.class_set("/", "copies=1")

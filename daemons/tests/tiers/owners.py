@@ -21,7 +21,7 @@ def as_anna(script, directory):
 
 
 def reported(cluster, **owner):
-    report = cluster.quota_get.json(**owner or {"user": ANNA})
+    report = cluster.quota_show.json(**owner or {"user": ANNA})
     return report["bytes"]["used"], report["inodes"]["used"]
 
 

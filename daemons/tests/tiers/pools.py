@@ -15,19 +15,19 @@ def holders(cluster):
 
 def assigned(cluster):
     """The disks that the metadata name. Those that a part has left keep it until a leader has lasted a minute."""
-    shown = "".join(cluster.file_info(f"/{path}") for path in FILES)
+    shown = "".join(cluster.file_show(f"/{path}") for path in FILES)
     return {int(number) for number in re.findall(r"(?m)^(\d+) +127\.", shown)}
 
 
 def parts_follow_their_pool(cluster):
     point = cluster.start(chunks=4, chunk_mib=512)
     for disk in 101, 102:
-        cluster.node_label(disk, "fast")
+        cluster.disk_label(disk, "fast")
     for name, redundancy in ("loose", "copies=2"), ("exact", "copies=2,strict"):
-        cluster.class_define(name, f"{redundancy} on=fast")
+        cluster.class_create(name, f"{redundancy} on=fast")
         (point / name).mkdir()
         cluster.class_set(f"/{name}", name)
-    cluster.node_label.check_refused("needs 2 disks", 102, "fast", remove=True)
+    cluster.disk_label.check_refused("needs 2 disks", 102, "fast", remove=True)
     data = os.urandom(16 * MIB)
     write(point / "loose/first", data)
     write(point / "exact/first", data)
@@ -49,8 +49,8 @@ def parts_follow_their_pool(cluster):
     with cluster.faults():
         filler.unlink()
         wait_until("the misplaced parts have returned", lambda: assigned(cluster) == {101, 102})
-        cluster.node_label(103, "fast")
-        cluster.node_label(102, "fast", remove=True)
+        cluster.disk_label(103, "fast")
+        cluster.disk_label(102, "fast", remove=True)
         wait_until("the parts have followed the label", lambda: assigned(cluster) == {101, 103})
     wait_until("the other disks are empty", lambda: holders(cluster) == {101, 103})
     fresh = cluster.mount(name="fresh")

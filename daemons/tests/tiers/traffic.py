@@ -34,7 +34,7 @@ def idle_traffic_ignores_the_disks(cluster):
     # The empty stores would take 36 GiB.
     os.environ["MOOSENG_CHUNK_SEGMENT"] = "1MiB"
     hosts = start_hosts(cluster, count=4, disks=6)
-    cluster.group_add(count=3)
+    cluster.group_create(count=3)
     most_before, rate_before = measure(cluster, hosts)
     for host in hosts:
         host.add_disks(*(f"d{number}" for number in range(6, 96)))

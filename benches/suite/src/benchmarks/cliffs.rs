@@ -20,7 +20,7 @@ const RMDIR_INTERVAL_MS: u64 = 100;
 /// Too many for a delegation, so each removal waits for its commit.
 const LARGE_DIRECTORY_FILES: u64 = 16_400;
 const REMOVALS_MAX: u64 = 2_000;
-const SLOW_LINK: &str = "wan set --rtt 80ms --rate 20MiB";
+const SLOW_LINK: &str = "debug wan set --rtt 80ms --rate 20MiB";
 const BACKLOG_MIB_MAX: u64 = 200;
 
 /// The second directory is the disturbed one.
@@ -59,7 +59,7 @@ struct UnlinkAfterMove {
 }
 
 pub(super) fn unlink_after_move(site: &mut Site) -> Result<Box<dyn Benchmark>> {
-    site.cluster().run("slot balance off")?;
+    site.cluster().run("cluster slot balance off")?;
     Ok(Box::new(UnlinkAfterMove { rounds: 0 }))
 }
 
@@ -75,7 +75,7 @@ impl Benchmark for UnlinkAfterMove {
             return self.round(site);
         }
         let group = locate(site, &upload, "group")?;
-        site.cluster().run(&format!("slot move /{large} --to {group} --timeout 300s"))?;
+        site.cluster().run(&format!("cluster slot move /{large} --to {group} --timeout 300s"))?;
         // These files keep their slot. A directory's own files would take another one only after 2^20 changes.
         for number in 0..2 * count {
             fs::rename(file(&site.path(&upload), number), site.path(uploaded(&large, number)))?;
@@ -85,7 +85,7 @@ impl Benchmark for UnlinkAfterMove {
         let uploads = |numbers: Range<u64>| numbers.map(|number| uploaded(&large, number).into()).collect();
         let before = unlink_all(site, uploads(0..count))?;
         let other = if group == 1 { 2 } else { 1 };
-        site.cluster().run(&format!("slot move /{large} --to {other} --timeout 300s"))?;
+        site.cluster().run(&format!("cluster slot move /{large} --to {other} --timeout 300s"))?;
         ensure(is_parted(site, &large, count)?, "the move has not parted the files from their names")?;
         // `bench fill` gives each of its streams a range of numbers. These files are the last of each.
         let stream_files = LARGE_DIRECTORY_FILES / FILL_STREAMS;
@@ -103,7 +103,7 @@ fn uploaded(directory: &str, number: u64) -> String {
 
 /// The `slot` or the `group` of a path.
 fn locate(site: &Site, path: &str, field: &str) -> Result<u64> {
-    let report = site.cluster().run(&format!("slot ls /{path} --json"))?;
+    let report = site.cluster().run(&format!("cluster slot ls /{path} --json"))?;
     Ok(number_at(&report, &format!("/0/{field}"))? as u64)
 }
 
@@ -161,7 +161,7 @@ impl Benchmark for EditBehindFile {
         let behind = self.edit(site)?;
         fs::remove_file(path)?;
         site.commit()?;
-        site.cluster().run("volume sync /shared --wait 5m")?;
+        site.cluster().run("volume sync /shared --wait=5m")?;
         Ok(vec![behind, alone.named("without")])
     }
 

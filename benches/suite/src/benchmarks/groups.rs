@@ -62,7 +62,7 @@ impl Benchmark for Sizing {
         let bytes_per_file = memory_bytes as f64 / self.files as f64;
         let start = Instant::now();
         site.restart_cluster()?;
-        site.cluster().wait_for("all groups are back with their files", "group ls", |groups| {
+        site.cluster().wait_for("all groups are back with their files", "cluster group ls", |groups| {
             healthy_inodes(groups).filter(|inodes| *inodes > self.files)
         })?;
         self.create(site, FILL_STREAMS)?;
@@ -99,7 +99,7 @@ struct Moved {
 }
 
 pub(super) fn slot_move(site: &mut Site) -> Result<Box<dyn Benchmark>> {
-    site.cluster().run("slot balance off")?;
+    site.cluster().run("cluster slot balance off")?;
     let files = u64::from(site.cluster().build.files).max(site.sizes.files).next_multiple_of(FILL_STREAMS);
     site.cluster().run(&format!("bench fill busy {files} --flat"))?;
     let mounts = (0..site.sizes.clients).map(|client| site.cluster().mount(&format!("mount-{client}")));
@@ -115,7 +115,7 @@ impl SlotMove {
         let move_slot = || -> Result<String> {
             site.host.sleep(site.sizes.time)?;
             let report =
-                site.cluster().run(&format!("slot move /busy --to {group} --timeout 300s --json"))?;
+                site.cluster().run(&format!("cluster slot move /busy --to {group} --timeout 300s --json"))?;
             site.host.sleep(site.sizes.time)?;
             Ok(report)
         };
@@ -153,7 +153,7 @@ fn write_until(path: &Path, end: &Stop) -> Result<Calls> {
 
 impl Benchmark for SlotMove {
     fn round(&mut self, site: &mut Site) -> Result<Vec<Figure>> {
-        let owner = number_at(&site.cluster().run("slot ls /busy --json")?, "/0/group")? as u64;
+        let owner = number_at(&site.cluster().run("cluster slot ls /busy --json")?, "/0/group")? as u64;
         let unmoved = self.move_under_load(site, owner)?;
         let moved = self.move_under_load(site, if owner == 1 { 2 } else { 1 })?;
         Ok(vec![
@@ -185,7 +185,7 @@ struct IdleGroups;
 pub(super) fn idle(site: &mut Site) -> Result<Box<dyn Benchmark>> {
     // A session would keep groups awake.
     site.mounted = None;
-    site.cluster().run(&format!("group add --count {}", site.sizes.idle_groups - 2))?;
+    site.cluster().run(&format!("cluster group create --count {}", site.sizes.idle_groups - 2))?;
     Ok(Box::new(IdleGroups))
 }
 
@@ -193,7 +193,7 @@ impl Benchmark for IdleGroups {
     fn round(&mut self, site: &mut Site) -> Result<Vec<Figure>> {
         let cluster = site.cluster();
         let [led, ..] =
-            cluster.wait_for("the groups are idle and spread", "group ls", idle_groups_by_leader)?;
+            cluster.wait_for("the groups are idle and spread", "cluster group ls", idle_groups_by_leader)?;
         let processes = SERVERS.iter().map(|server| cluster.process(*server)).collect::<Result<Vec<_>>>()?;
         let before = Usage::of(&processes);
         let packets_before = cluster.namespace.packets()?;

@@ -54,14 +54,14 @@ impl Benchmark for Regions {
 
     fn verify(&mut self, site: &mut Site) -> Result<()> {
         sync(site.cluster())?;
-        VOLUMES
-            .iter()
-            .try_for_each(|volume| site.cluster().run(&format!("volume verify /{volume} --data")).map(drop))
+        VOLUMES.iter().try_for_each(|volume| {
+            site.cluster().run(&format!("volume verify /{volume} --contents")).map(drop)
+        })
     }
 }
 
 fn sync(cluster: &Cluster) -> Result<()> {
-    VOLUMES.iter().try_for_each(|volume| cluster.run(&format!("volume sync /{volume} --wait 5m")).map(drop))
+    VOLUMES.iter().try_for_each(|volume| cluster.run(&format!("volume sync /{volume} --wait=5m")).map(drop))
 }
 
 fn median_latency(site: &Site, mut operation: impl FnMut() -> std::io::Result<()>) -> Result<Figure> {
@@ -120,11 +120,11 @@ fn traffic(site: &Site, path: &Path) -> Result<Figure> {
 
 fn failover(cluster: &Cluster, path: &Path) -> Result<Figure> {
     let wait = time(|| {
-        cluster.run("wan kill r1")?;
+        cluster.run("debug wan kill r1")?;
         Ok(File::create_new(path)?.sync_all()?)
     })?;
-    cluster.run("wan start r1")?;
-    let steps = ["volume sync /strong --wait 10s", "volume promote /strong --wait 10s"];
+    cluster.run("debug wan start r1")?;
+    let steps = ["volume sync /strong --wait=10s", "volume promote /strong --wait=10s"];
     cluster
         .host
         .wait_until("r1 is the home again", || Ok(steps.iter().all(|step| cluster.run(step).is_ok())))?;

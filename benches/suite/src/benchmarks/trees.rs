@@ -102,7 +102,7 @@ pub(super) fn git_clone(site: &mut Site) -> Result<Box<dyn Benchmark>> {
     commit(site, &original)?;
     site.host.run(&mut git(&original, "repack -ad"))?;
     copies(move |_, target| {
-        let mut clone = git(&original, "clone --quiet --no-local .");
+        let mut clone = git(&original, "file clone --quiet --no-local .");
         clone.arg(target);
         clone
     })

@@ -93,12 +93,12 @@ impl Cluster {
 
     fn set_class(&self) -> Result<()> {
         if self.build.encrypted {
-            self.run("key create default")?;
+            self.run("security key create default")?;
         }
         let mut class = self.build.class.as_deref();
         if let Some(codec) = &self.build.codec {
             let stage = format!("{} {codec}", class.unwrap_or("copies=2"));
-            self.host.run(self.client("class define compressed").arg(stage))?;
+            self.host.run(self.client("class create compressed").arg(stage))?;
             class = Some("compressed");
         }
         if let Some(class) = class {
@@ -111,7 +111,7 @@ impl Cluster {
         let Build { chunks, groups, lost_after, .. } = self.build;
         let servers = if self.build.remote { 1 } else { 3 };
         let arguments = format!(
-            "up --data data --mount none --servers {servers} --groups {groups} --chunks {chunks} \
+            "up --data data --mount none --servers {servers} --raft-groups {groups} --chunks {chunks} \
              --chunk-port {CHUNK_PORT_FIRST} --lost-after {lost_after}"
         );
         let mut command = self.command(&self.namespace, &arguments);
@@ -165,7 +165,7 @@ impl Cluster {
     }
 
     fn start_server(&mut self, role: &str, server: u32, options: &str) -> Result<()> {
-        let arguments = format!("{role} --data data/{role}-{server} --server {server} {options}");
+        let arguments = format!("server {role} --data data/{role}-{server} --server {server} {options}");
         self.processes.push(Process::spawn(&mut self.command(&self.namespace, &arguments))?);
         Ok(())
     }

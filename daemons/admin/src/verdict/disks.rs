@@ -57,7 +57,7 @@ fn shared_problem(survey: &Survey, disks: &[&ChunkServerHealth]) -> Option<Strin
         ChunkServerLiveness::Lost => {
             let name = survey.host_of(last.server).map_or("HOST", |host| host.name.as_str());
             Some(format!(
-                "is lost after {silence} of silence; {start}; if it is gone, run `mooseng node remove {name}`"
+                "is lost after {silence} of silence; {start}; if it is gone, run `mooseng host rm {name}`"
             ))
         }
     }
@@ -67,7 +67,7 @@ fn shared_problem(survey: &Survey, disks: &[&ChunkServerHealth]) -> Option<Strin
 pub(super) fn reported_problem(disk: &ChunkServerHealth) -> Option<String> {
     let condition = disk.condition.as_ref()?;
     let path = if disk.path.is_empty() { "DIRECTORY" } else { disk.path.as_str() };
-    let retire = format!("if it is broken, run `mooseng node retire {}` once it counts as lost", disk.server);
+    let retire = format!("if it is broken, run `mooseng disk rm {}` once it counts as lost", disk.server);
     let lost = if disk.liveness() == ChunkServerLiveness::Lost { "is lost, and " } else { "" };
     let problem = match condition.state() {
         DiskState::Unspecified | DiskState::Serving => return None,
@@ -83,7 +83,7 @@ pub(super) fn reported_problem(disk: &ChunkServerHealth) -> Option<String> {
         DiskState::Failed => {
             let fault = condition.fault.replace(char::is_control, " ");
             format!(
-                "cannot use {path} ({fault}); mount or replace the disk, and run `mooseng node add-disk {path}` on its host"
+                "cannot use {path} ({fault}); mount or replace the disk, and run `mooseng disk add {path}` on its host"
             )
         }
     };
@@ -99,7 +99,7 @@ pub(super) fn judge_scrubs(topic: &mut Topic, survey: &Survey, report: &LeaderRe
         let event = if scrub_ended_seconds(disk).is_some() { "ended its last" } else { "began its first" };
         topic.warn(format!(
             "the scrub of {} is overdue, so damage may go unnoticed: server {} {} {event} one {days} days ago; \
-             raise the rate with `mooseng set scrub.rate RATE`",
+             raise the rate with `mooseng config set scrub.rate RATE`",
             count(overdue.len() as u64, "disk"),
             disk.server,
             place(survey, disk)
@@ -114,7 +114,7 @@ pub(super) fn judge_workers(topic: &mut Topic, report: &LeaderReport) {
     if admitted.all(|disk| disk.liveness() == ChunkServerLiveness::Lost) {
         topic.warn(format!(
             "no worker compacts or rewrites files, because no live disk has the label {label}; run \
-             `mooseng node label HOST {label}` or `mooseng set workers.label default`"
+             `mooseng host label HOST {label}` or `mooseng config reset workers.label`"
         ));
     }
 }

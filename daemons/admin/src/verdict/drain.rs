@@ -1,4 +1,4 @@
-//! Describes the drain of a chunk server, for `status` and for `node drain --wait`.
+//! Describes the drain of a chunk server, for `status` and for `host drain --wait`.
 
 use crate::words::{count, human_estimate, human_size};
 use mooseng_net::proto::admin::{ChunkServerHealth, DrainProgress, LeaderReport};
@@ -24,7 +24,7 @@ pub fn drain_state(report: &LeaderReport, chunk: &ChunkServerHealth) -> Option<(
     if left.parts == 0 {
         return Some((
             DrainState::Drained,
-            format!("is drained; `mooseng node retire {}` removes it", chunk.server),
+            format!("is drained; `mooseng disk rm {}` removes it", chunk.server),
         ));
     }
     let text = format!("is draining: {} ({}) left", count(left.parts, "part"), human_size(left.bytes));
@@ -50,7 +50,7 @@ pub fn drain_state(report: &LeaderReport, chunk: &ChunkServerHealth) -> Option<(
 fn obstacles(server: u64, left: &DrainProgress) -> [(u64, String); 4] {
     let racks = format!(
         "their slices would lie in fewer racks or on fewer hosts; add a server beside it, or run \
-         `mooseng node drain {server} --ignore-racks`"
+         `mooseng disk drain {server} --ignore-racks`"
     );
     [
         (left.without_server, "too few other servers are alive and staying; add one".to_owned()),
@@ -59,6 +59,6 @@ fn obstacles(server: u64, left: &DrainProgress) -> [(u64, String); 4] {
             "the servers that could take them are full; add one, or remove files".to_owned(),
         ),
         (left.without_rack, racks),
-        (left.unreadable, "they cannot be read; `mooseng file ls --unreadable` lists the files".to_owned()),
+        (left.unreadable, "they cannot be read; `mooseng file find --unreadable` lists the files".to_owned()),
     ]
 }

@@ -22,7 +22,8 @@ pub(super) fn judge(survey: &Survey, groups: &[GroupSummary]) -> Topic {
         }
     };
     if let Some(groups) = named(GroupState::NoQuorum) {
-        topic.error(format!("no quorum in {groups}; check the servers that `mooseng group ls` lists"));
+        topic
+            .error(format!("no quorum in {groups}; check the servers that `mooseng cluster group ls` lists"));
     }
     if let Some(groups) = named(GroupState::NoLeader) {
         topic.error(format!(
@@ -32,7 +33,9 @@ pub(super) fn judge(survey: &Survey, groups: &[GroupSummary]) -> Topic {
     if let Some(groups) = named(GroupState::Degraded) {
         topic.warn_of_effect(
             survey,
-            format!("a voter is missing in {groups}; check the servers that `mooseng group ls` lists"),
+            format!(
+                "a voter is missing in {groups}; check the servers that `mooseng cluster group ls` lists"
+            ),
         );
     }
     topic

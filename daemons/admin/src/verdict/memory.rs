@@ -24,7 +24,8 @@ pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
     let history = survey.report().and_then(|report| report.history).unwrap_or_default();
     let removable = if history.snapshots > 0 { "files and snapshots" } else { "files" };
     let may_add_host = survey.has_hosts() && survey.members().len() < METADATA_HOSTS_MAX;
-    let hosts = if may_add_host { "add hosts with `mooseng node token --with-metadata`, " } else { "" };
+    let hosts =
+        if may_add_host { "add hosts with `mooseng token create host --with-metadata`, " } else { "" };
     let reason = format!(
         "{name} has used {} % of its memory budget: {consequence}; remove {removable}, {hosts}add memory, \
          or raise `metadata-budget`",

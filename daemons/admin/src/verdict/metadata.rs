@@ -22,10 +22,10 @@ const RESTART_MS_MAX: u64 = 600_000;
 const CLOCK_ERROR_SECONDS_MAX: u64 = 60;
 
 const REFUSED: &str = "servers run, but do not accept this credential. Check the addresses, or get a new one on a \
-    working host: `mooseng node token --for NODE` for a host, `mooseng credential token operator/NAME` for a person";
+    working host: `mooseng token create host --for HOST` for a host, `mooseng token create operator/NAME` for a person";
 
 const REPLACED_REMEDY: &str = "start the restored server, and read its log. If it has a new address, stop the old \
-    servers, set their key join to it, empty their data directories, and run `mooseng node add-disk DIRECTORY` for each";
+    servers, set their key join to it, empty their data directories, and run `mooseng disk add DIRECTORY` for each";
 
 pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
     let replies = || survey.servers.iter().filter_map(|server| Some((server, server.status.as_ref().ok()?)));
@@ -38,7 +38,8 @@ pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
         if survey.servers.iter().any(impairment::is_stalled) {
             return topic.error(impairment::CUT_OFF);
         }
-        let start = if survey.has_hosts() { start_command(survey) } else { "`mooseng meta` or `mooseng up`" };
+        let start =
+            if survey.has_hosts() { start_command(survey) } else { "`mooseng server meta` or `mooseng up`" };
         return topic.error(format!(
             "start the metadata servers with {start}, or name them with `mooseng status --metadata HOST:PORT`"
         ));
@@ -74,9 +75,9 @@ pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
         impairment::judge(topic, survey, member, &name);
         match problem(survey, member) {
             Some(problem) => topic.warn(format!("{name} {problem}")),
-            None if !member.votes && votes_of(survey, member.server) > 0 => {
-                topic.facts.push(format!("{name} votes in other groups than group 1; see `mooseng group ls`"))
-            }
+            None if !member.votes && votes_of(survey, member.server) > 0 => topic
+                .facts
+                .push(format!("{name} votes in other groups than group 1; see `mooseng cluster group ls`")),
             // The learner of a host stands by.
             None if member.votes || host.is_some() => {}
             None => topic.facts.push(format!("{name} copies the log and does not vote yet")),
@@ -99,10 +100,10 @@ pub(super) fn judge_rotation(topic: &mut Topic, rotation: &RotationStatusReply) 
     let remedy = if rotation.forced {
         "it needs a majority of the voters, so start them and read their logs"
     } else {
-        "start or remove them, or skip them with `mooseng ca rotate --force`"
+        "start or remove them, or skip them with `mooseng security ca rotate --force`"
     };
     topic.warn(format!(
-        "the rotation of the CA is stuck, {first}. `mooseng ca status` lists all such members; {remedy}"
+        "the rotation of the CA is stuck, {first}. `mooseng security ca show` lists all such members; {remedy}"
     ));
 }
 
@@ -113,7 +114,7 @@ fn is_refused(survey: &Survey) -> bool {
 }
 
 fn start_command(survey: &Survey) -> &'static str {
-    if survey.has_hosts() { "`systemctl start mooseng-meta`" } else { "`mooseng meta`" }
+    if survey.has_hosts() { "`systemctl start mooseng-meta`" } else { "`mooseng server meta`" }
 }
 
 /// Judges a host whose removal or start is not complete.
@@ -123,11 +124,11 @@ fn judge_host(topic: &mut Topic, survey: &Survey, host: &HostStatus) {
     match host.stage() {
         HostStage::Leaving => topic.facts.push(format!("{name} is leaving the cluster")),
         HostStage::Member if !host.metadata_path.is_empty() && !has_replica => topic.warn(format!(
-            "{name} has no replica of the metadata; start its server and read its log, or run `mooseng node replace {name}`"
+            "{name} has no replica of the metadata; start its server and read its log, or run `mooseng host replace {name}`"
         )),
         HostStage::Member if host.metadata && !has_replica => topic.warn(format!(
             "{name} has joined, but its metadata server has not; start it and read its log, or run \
-             `mooseng node remove {name}`"
+             `mooseng host rm {name}`"
         )),
         _ => {}
     }
@@ -137,9 +138,9 @@ fn judge_host(topic: &mut Topic, survey: &Survey, host: &HostStatus) {
 fn silent_host(host: &HostStatus, silent_ms: u64) -> String {
     let remedy = match host.stage() {
         HostStage::Member if silent_ms < RESTART_MS_MAX => {
-            format!("start its servers, or run `mooseng node replace {}`", host.name)
+            format!("start its servers, or run `mooseng host replace {}`", host.name)
         }
-        HostStage::Member => format!("run `mooseng node replace {}`", host.name),
+        HostStage::Member => format!("run `mooseng host replace {}`", host.name),
         _ => "it leaves when another metadata server is ready to vote".to_owned(),
     };
     let disk = match host.metadata_path.as_str() {
@@ -256,8 +257,8 @@ fn uncertain_tail(survey: &Survey) -> String {
     };
     format!(
         "cannot read its last journal write, and votes again when all other voters have reported their logs. \
-         {condition}, stop this server and run `mooseng meta --config FILE --dead-replicas {ids}` as its user, with \
-         its usual settings (/etc/mooseng/node.toml on a host). That may lose the acknowledged changes in that write"
+         {condition}, stop this server and run `mooseng server meta --config FILE --dead-replicas {ids}` as its user, with \
+         its usual settings (/etc/mooseng/host.toml on a host). That may lose the acknowledged changes in that write"
     )
 }
 

@@ -16,13 +16,14 @@ pub(super) fn judge(regions: &Regions) -> Topic {
     let gateways = count(regions.gateways.len() as u64, "gateway");
     topic.facts.push(format!("this is {name}, with {gateways}; {up} of {} links are up", links.len()));
     if regions.gateways.is_empty() {
-        topic.warn("no gateway runs, so no change leaves or arrives; start one with `mooseng gateway`");
+        topic
+            .warn("no gateway runs, so no change leaves or arrives; start one with `mooseng server gateway`");
         return topic;
     }
     links.iter().for_each(|link| judge_link(&mut topic, link));
     let members = volumes.iter().filter(|volume| volume.status.is_some()).count();
     let conflicts = volumes.iter().map(Volume::conflicts).fold(0, u64::saturating_add);
-    let hint = if conflicts > 0 { "; see `mooseng conflict ls`" } else { "" };
+    let hint = if conflicts > 0 { "; see `mooseng volume conflict ls`" } else { "" };
     topic.facts.push(format!("{}, {}{hint}", count(members as u64, "volume"), count(conflicts, "conflict")));
     for volume in volumes {
         if let Some(status) = &volume.status {
@@ -118,8 +119,8 @@ fn judge_unsent(topic: &mut Topic, volume: &Volume) {
         let name = argument(volume);
         let files = count(volume.conflicts(), "unsent file");
         topic.warn(format!(
-            "volume {name} keeps {files} that only this region has; see `mooseng conflict ls {name}`, and copy each \
-             to /lost+found with `mooseng conflict resolve PATH --keep this`"
+            "volume {name} keeps {files} that only this region has; see `mooseng volume conflict ls {name}`, and copy each \
+             to /lost+found with `mooseng volume conflict resolve PATH --keep this`"
         ));
     }
 }
@@ -174,7 +175,7 @@ fn judge_backlog(topic: &mut Topic, volume: &Volume, status: &MemberStatus) {
     let mut remedy = format!("run `mooseng volume set {name} --{option} {}GiB`", 4 * bytes.div_ceil(1 << 30));
     if let Some(region) = volume.slowest().map(|lag| &lag.region) {
         remedy = format!(
-            "let {region} catch up, {remedy}, or give it up with `mooseng volume remove-region {name} {region} --force`"
+            "let {region} catch up, {remedy}, or give it up with `mooseng volume unshare {name} {region} --force`"
         );
     }
     let is_convergent = volume.mode == Mode::Convergent;

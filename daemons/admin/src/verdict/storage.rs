@@ -78,9 +78,9 @@ pub(super) fn judge_servers(topic: &mut Topic, survey: &Survey, report: &LeaderR
 
 pub(super) fn add_command(survey: &Survey) -> &'static str {
     if survey.has_hosts() {
-        "`mooseng node token` or `mooseng node add-disk DIRECTORY`"
+        "`mooseng token create host` or `mooseng disk add DIRECTORY`"
     } else {
-        "`mooseng chunk --create`"
+        "`mooseng server chunk --create`"
     }
 }
 
@@ -91,20 +91,20 @@ fn judge_disks(topic: &mut Topic, report: &LeaderReport, host: &HostStatus) {
     if !host.metadata && !host.disks.is_empty() && !host.disks.iter().any(|disk| is_registered(disk.server)) {
         if !host.disks.iter().any(|disk| disk.unregistered) {
             return topic.warn(format!(
-                "{name} has only retired disks; run `mooseng node add-disk DIRECTORY` there, or \
-                 `mooseng node remove {name}`"
+                "{name} has only retired disks; run `mooseng disk add DIRECTORY` there, or \
+                 `mooseng host rm {name}`"
             ));
         }
         return topic.warn(format!(
             "{name} has joined, but has no registered chunk server; start its servers and read their logs, or run \
-             `mooseng node remove {name}`"
+             `mooseng host rm {name}`"
         ));
     }
     for disk in host.disks.iter().filter(|disk| disk.unregistered) {
         let (server, disk) = (disk.server, &disk.name);
         topic.warn(format!(
             "server {server} of {name} has never registered; run `systemctl start mooseng-chunk` there and \
-             look for disk {disk} in its log, or remove it with `mooseng node retire {server} --force`"
+             look for disk {disk} in its log, or remove it with `mooseng disk rm {server} --force`"
         ));
     }
 }
@@ -139,7 +139,7 @@ fn problem(survey: &Survey, report: &LeaderReport, chunk: &ChunkServerHealth) ->
     let silence = human_duration(chunk.silent_ms);
     let unit =
         survey.host_of(chunk.server).map(|host| format!("`systemctl start mooseng-chunk` on {}", host.name));
-    let start = unit.as_deref().unwrap_or("`mooseng chunk`");
+    let start = unit.as_deref().unwrap_or("`mooseng server chunk`");
     let check = check_disk(survey, chunk);
     Some(match (chunk.liveness(), survey.chunks.get(&chunk.server)) {
         (ChunkServerLiveness::Unspecified, _) => "has not reported to the new leader yet".to_owned(),
@@ -154,8 +154,8 @@ fn problem(survey: &Survey, report: &LeaderReport, chunk: &ChunkServerHealth) ->
             format!("is lost after {silence} of silence; {check}start it with {start}")
         }
         (ChunkServerLiveness::Lost, _) => {
-            let retire = format!("`mooseng node retire {}`", chunk.server);
-            let format_with = if unit.is_some() { "node add-disk DIRECTORY" } else { "chunk --create" };
+            let retire = format!("`mooseng disk rm {}`", chunk.server);
+            let format_with = if unit.is_some() { "disk add DIRECTORY" } else { "server chunk --create" };
             format!(
                 "is lost after {silence} of silence; {check}start it with {start}, or remove it with {retire}; \
                  a new, empty disk needs `mooseng {format_with}`"
@@ -165,7 +165,7 @@ fn problem(survey: &Survey, report: &LeaderReport, chunk: &ChunkServerHealth) ->
             format!("does not answer ({error}); {check}start it with {start}, or check the network")
         }
         (ChunkServerLiveness::Alive, Some(Ok(reply))) if !reply.write_error.is_empty() => format!(
-            "takes no new parts, because its disk refuses writes ({}); repair the disk, or run `mooseng node drain {}`",
+            "takes no new parts, because its disk refuses writes ({}); repair the disk, or run `mooseng disk drain {}`",
             reply.write_error, chunk.server
         ),
         (ChunkServerLiveness::Alive, Some(Ok(reply))) if reply.parts < parts_min => format!(
@@ -210,7 +210,7 @@ pub(super) fn judge_data(topic: &mut Topic, survey: &Survey, report: &LeaderRepo
     if survey.chunks.values().any(Result::is_err) {
         topic.facts.push("parts on servers that do not answer still count as present".to_owned());
     }
-    let list = "`mooseng file ls --unreadable` lists the files";
+    let list = "`mooseng file find --unreadable` lists the files";
     if lost > 0 {
         topic.error(format!(
             "{} cannot be read: too many parts are damaged or on lost servers; bring those servers back with \
@@ -228,7 +228,7 @@ fn judge_redundancy(topic: &mut Topic, survey: &Survey, report: &LeaderReport, c
     let SliceHealthCounts { under_replicated, at_risk, repairing, short_of_servers, .. } = *counts;
     let slices = |number| count(number, "slice");
     if at_risk > 0 {
-        let list = "`mooseng file ls --at-risk` lists the files";
+        let list = "`mooseng file find --at-risk` lists the files";
         topic.warn_of_effect(
             survey,
             format!("one more failure can make {} unreadable; {list}", slices(at_risk)),
@@ -261,7 +261,7 @@ fn judge_redundancy(topic: &mut Topic, survey: &Survey, report: &LeaderReport, c
 pub(super) fn judge_incomplete(topic: &mut Topic, file: &IncompleteFile) {
     let remedy = "if repair cannot complete them, restore or remove them, and revoke an export that \
                   keeps writing such files";
-    let list = "`mooseng file ls --incomplete` lists";
+    let list = "`mooseng file find --incomplete` lists";
     topic.warn(match file {
         IncompleteFile::Path(path) => {
             format!(
@@ -273,8 +273,8 @@ pub(super) fn judge_incomplete(topic: &mut Topic, file: &IncompleteFile) {
         }
         IncompleteFile::Nameless => {
             "missing parts can hold up restarts and drains, but no listed file has them; if that \
-            lasts, purge the trash that `mooseng fsck` names, end the session that keeps a removed file open \
-            (`mooseng session ls`), and take a new backup if you keep one"
+            lasts, purge the trash that `mooseng cluster fsck` names, end the session that keeps a removed file open \
+            (`mooseng cluster session ls`), and take a new backup if you keep one"
                 .to_owned()
         }
     });
@@ -298,8 +298,8 @@ pub(super) fn judge_lost_and_found(topic: &mut Topic, report: &LeaderReport) {
 pub(super) fn judge_stalls(topic: &mut Topic, report: &LeaderReport) {
     for session in &report.stalled_sessions {
         topic.warn(format!(
-            "the write-back of session {session} makes no progress; `mooseng session ls` names its mount, and \
-             `mooseng profile` there shows the cause"
+            "the write-back of session {session} makes no progress; `mooseng cluster session ls` names its mount, and \
+             `mooseng debug profile` there shows the cause"
         ));
     }
     let sessions = report.stalled_export_sessions.iter();
@@ -311,7 +311,9 @@ pub(super) fn judge_protection(topic: &mut Topic, survey: &Survey, report: &Lead
     let backup = report.backup.unwrap_or_default();
     let is_protected = backup.index != 0 || !report.metaloggers.is_empty();
     if !survey.hosts.is_empty() && !is_protected && backup.files_age_ms >= UNPROTECTED_MS_MAX {
-        topic.warn("the files have neither a backup nor a metalogger; take one with `mooseng backup FILE`");
+        topic.warn(
+            "the files have neither a backup nor a metalogger; take one with `mooseng backup create FILE`",
+        );
     }
 }
 
@@ -350,7 +352,7 @@ pub(super) fn judge_backup(topic: &mut Topic, backup: &BackupReport) {
     if backup.held_unreadable > 0 && backup.index != 0 {
         let slices = count(backup.held_unreadable, "slice");
         topic.warn(format!(
-            "{slices} of backups cannot be read; take a new one with `mooseng backup FILE`, and release the others"
+            "{slices} of backups cannot be read; take a new one with `mooseng backup create FILE`, and release the others"
         ));
     } else if backup.held_unreadable > 0 && backup.points > 0 {
         topic

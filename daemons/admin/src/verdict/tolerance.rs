@@ -33,7 +33,7 @@ pub(super) fn judge_data(topic: &mut Topic, report: &LeaderReport) {
         if !classes.is_empty() {
             topic.warn(format!(
                 "the loss of one {domain} would make data in {} unreadable; if repair cannot spread them, add a \
-                 {domain}, or set a class with more parity; `mooseng file ls --at-risk` lists the files",
+                 {domain}, or set a class with more parity; `mooseng file find --at-risk` lists the files",
                 class_names(classes).join(" and ")
             ));
         }

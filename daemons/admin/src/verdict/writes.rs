@@ -67,7 +67,7 @@ pub(super) fn space_remedy(report: &LeaderReport) -> String {
     } else if backup.points > 0 && backup.held_bytes > 0 {
         format!(
             "add space, or remove files: they keep their space, {} now, until a metalogger replaces the last restore \
-             point, or you run `mooseng set points.keep off`",
+             point, or you run `mooseng config set points.keep off`",
             human_size(backup.held_bytes)
         )
     } else if let Some(history) = report.history.filter(|history| history.snapshots > 0) {

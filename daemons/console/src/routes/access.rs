@@ -39,7 +39,7 @@ struct ListedExport {
     path: String,
     /// The directory no longer exists.
     removed: bool,
-    /// As `mooseng access grant` takes them.
+    /// As `mooseng export create` takes them.
     options: String,
     sessions: u64,
 }
@@ -176,11 +176,9 @@ struct NewToken {
 async fn create_token(user: User, Json(new): Json<NewToken>) -> Result<Json<Done>> {
     let role = new.admits.parse::<Principal>().map(|principal| principal.role());
     let (kind, command) = match (new.admits.as_str(), role) {
-        ("with-metadata", _) => (Kind::Hosts(true), "node join"),
-        ("chunks-only", _) => (Kind::Hosts(false), "node join"),
-        (_, Ok(Role::Operator | Role::Reader | Role::Auditor)) => {
-            (Kind::Client(new.admits), "credential fetch")
-        }
+        ("with-metadata", _) => (Kind::Hosts(true), "host join"),
+        ("chunks-only", _) => (Kind::Hosts(false), "host join"),
+        (_, Ok(Role::Operator | Role::Reader | Role::Auditor)) => (Kind::Client(new.admits), "token redeem"),
         _ => {
             return Err(ConsoleError::Invalid(
                 "admits: use with-metadata, chunks-only, operator/NAME, reader/NAME or auditor/NAME"
@@ -194,7 +192,7 @@ async fn create_token(user: User, Json(new): Json<NewToken>) -> Result<Json<Done
 /// Returns the command with which a new host takes the place of an old one. Nothing changes until it joins.
 #[utoipa::path(post, path = "/hosts/{host}/replace", responses((status = 200, body = Done)))]
 async fn replace_host(user: User, Path(host): Path<u64>) -> Result<Json<Done>> {
-    invite(&user, Kind::Replacement(host), "node join").await
+    invite(&user, Kind::Replacement(host), "host join").await
 }
 
 async fn invite(user: &User, kind: Kind, command: &str) -> Result<Json<Done>> {

@@ -93,7 +93,8 @@ async fn search_audit_log(user: User, Query(filter): Query<AuditFilter>) -> Resu
     let mut failure = ConsoleError::NotFound(match &filter.metalogger {
         Some(name) => format!("metalogger: {name} does not run, or has no feed; choose another"),
         None => {
-            "the audit log needs a metalogger with a feed, and none runs; start `mooseng metalogger`".into()
+            "the audit log needs a metalogger with a feed, and none runs; start `mooseng server metalogger`"
+                .into()
         }
     });
     for status in &view.report.metaloggers {

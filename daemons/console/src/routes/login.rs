@@ -34,7 +34,7 @@ struct Identity {
     expires_ms: i64,
 }
 
-/// Exchanges the token after the `#` in a link of `mooseng console login` for a bearer token.
+/// Exchanges the token after the `#` in a link of `mooseng token create console` for a bearer token.
 #[utoipa::path(post, path = "/login", responses((status = 200, body = Token)))]
 async fn sign_in(State(console): State<Arc<Console>>, Json(link): Json<Token>) -> Result<Json<Token>> {
     Ok(Json(Token { token: redeem(&console, &link.token).await? }))

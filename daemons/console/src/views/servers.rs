@@ -38,7 +38,7 @@ pub(crate) struct Server {
     path: String,
     /// `ssd` or `hdd`; null for a metadata server.
     kind: Option<String>,
-    /// Those of `mooseng node label`.
+    /// Those of `mooseng host label`.
     labels: Vec<String>,
     /// The source of the chunk server that has this disk. `process` describes that with all its disks.
     process_source: Option<String>,

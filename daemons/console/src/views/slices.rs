@@ -42,7 +42,7 @@ pub(crate) struct Slices {
     kept: Option<Kept>,
     /// An early purge of the trash, a missed schedule, or a sweep that is behind.
     history_warnings: Vec<String>,
-    /// The output of `mooseng key ls --json`. Null if the cluster has never had a key.
+    /// The output of `mooseng security key ls --json`. Null if the cluster has never had a key.
     #[schema(value_type = Option<Object>)]
     keys: Option<serde_json::Value>,
 }

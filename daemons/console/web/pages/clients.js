@@ -33,7 +33,7 @@ function sessions() {
 }
 
 function exportTable(rows) {
-  if (!rows.length) return empty("An export lets one client mount one directory. `mooseng access grant NAME PATH` creates one.");
+  if (!rows.length) return empty("An export lets one client mount one directory. `mooseng export create NAME PATH` creates one.");
   return table("exports", rows, [
     { name: "Name", value: (row) => row.name },
     { name: "Directory", kind: "wide", cell: ({ path, removed }) => (removed ? [path, " ", badge("warning", "removed")] : anchor("/files", { path }, path)) },
@@ -44,7 +44,7 @@ function exportTable(rows) {
 }
 
 function tokenTable(rows) {
-  if (!rows.length) return empty("No token waits to be used. `mooseng credential token reader/NAME` creates one.");
+  if (!rows.length) return empty("No token waits to be used. `mooseng token create reader/NAME` creates one.");
   return table("tokens", rows, [
     { name: "Admits", kind: "wide", value: (row) => row.admits },
     { name: "Uses left", format: number, value: (row) => row.uses_left },

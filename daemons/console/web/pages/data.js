@@ -105,7 +105,7 @@ const trashAndSnapshots = ({ kept }) =>
   }));
 
 function encryption({ keys }) {
-  if (!keys) return card("Encryption", "", empty("File data are not encrypted. `mooseng key create default` encrypts all of them."));
+  if (!keys) return card("Encryption", "", empty("File data are not encrypted. `mooseng security key create default` encrypts all of them."));
   const others = [{ state: "not encrypted", used: keys.without_key }, { state: "erased", used: keys.erased }];
   return card("Encryption", "the data that need each version of a key", table("keys", [...keys.versions, ...others.filter((row) => row.used?.slices)], [
     { name: "Key", cell: (row) => h("b", row.key ?? "–") },
@@ -123,7 +123,7 @@ function forecast({ history, growth_bytes_per_day: growth, full_at, planned_full
   if (growth == null) {
     return facts({
       Used: [`${size(last.used_bytes)} of ${size(last.total_bytes)}, with all else that is on these disks`, fullness(last.used_bytes / last.total_bytes)],
-      Forecast: prose(`It needs a week of history. From ${date((history[0].time + 7 * DAY) * 1000)} on, it is here and in \`mooseng capacity\`.`),
+      Forecast: prose(`It needs a week of history. From ${date((history[0].time + 7 * DAY) * 1000)} on, it is here and in \`mooseng cluster capacity\`.`),
     });
   }
   const to = Math.min(full_at ?? last.time + age, last.time + 180 * DAY);

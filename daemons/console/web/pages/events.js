@@ -18,7 +18,7 @@ const COLUMNS = [
 ];
 
 function list(events) {
-  if (!events.length) return empty("No event matches. `mooseng events --follow` shows new ones in a terminal.");
+  if (!events.length) return empty("No event matches. `mooseng cluster events --follow` shows new ones in a terminal.");
   return [
     h(".log", table("events", newestFirst(events), COLUMNS, (event) => event.id)),
     events.length === LIMIT && h("a.more", { href: changed({ before: events[0].id }) }, "Older events"),

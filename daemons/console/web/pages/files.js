@@ -109,7 +109,7 @@ function search(filter, losses) {
   const condition = losses < 0 ? "are unreadable" : `can lose ${count(+losses, "more part")}`;
   const title = Object.hasOwn(SEARCHES, filter) ? SEARCHES[filter] : `Files with ${filter} slices that ${condition}`;
   return card(title, found.value && count(found.value.paths.length, "file"), loaded(found, ({ paths, complete }) => [
-    !complete && h(".body", notice("info", "there may be more; `mooseng file ls` lists all files that are in danger")),
+    !complete && h(".body", notice("info", "there may be more; `mooseng file find` lists all files that are in danger")),
     paths.length ? table("paths", paths, [{ name: "Path", kind: "wide", cell: (path) => anchor("/files", { path }, path) }]) : empty("None found."),
   ]));
 }

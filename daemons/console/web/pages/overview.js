@@ -17,7 +17,7 @@ const LABELLED_MAX = 48;
 const button = (text, path, filters) => h("a.button", { href: link(path, filters) }, text);
 
 function reason({ level, topic, text }) {
-  const [hint, find] = /; `mooseng file ls --([a-z-]+)` lists the files/.exec(text) ?? [""];
+  const [hint, find] = /; `mooseng file find --([a-z-]+)` lists the files/.exec(text) ?? [""];
   const source = `${topic === "metadata" ? "meta" : "chunk"}/${/^server (\d+)/.exec(text)?.[1]}`;
   const server = state.live.servers.find((server) => server.source === source);
   const isDown = server && isChunk(server) && ["silent", "no answer"].includes(server.state);

@@ -31,7 +31,7 @@ const resolve = ({ inode, kind, path, other_path }) =>
     effect: `${KINDS[kind][0]}. The other path is ${other_path}. A deleted or replaced file is gone in all regions.`,
     fields: menu("keep", "Decision", Object.entries(KINDS[kind][1])),
     verb: "Resolve",
-    command: ({ keep }) => `conflict resolve ${quoted(path)} --keep ${keep}`,
+    command: ({ keep }) => `volume conflict resolve ${quoted(path)} --keep ${keep}`,
     call: ({ keep }) => ["POST", "conflicts/resolve", { inode, keep }],
   });
 
@@ -89,7 +89,7 @@ export default function regions() {
     reasons.length > 0 && h(".notices", reasons.slice(0, 5).map(({ level, text }) => notice(level.toLowerCase(), text))),
     h(".columns",
       card("Ring", "changes travel clockwise", ring(regions)),
-      card("Links", count(regions.gateways.length, "gateway"), regions.links.length ? linkTable(regions.links) : empty("`mooseng region token` invites a region."))),
+      card("Links", count(regions.gateways.length, "gateway"), regions.links.length ? linkTable(regions.links) : empty("`mooseng token create region` invites a region."))),
     card("Volumes", null, volumes.length ? volumeTable(volumes) : empty("`mooseng volume create PATH` creates one.")),
     state.user.operator && card("Conflicts", "the first 1,000", loaded(resource("conflicts", {}, 10), conflictTable)),
   ];

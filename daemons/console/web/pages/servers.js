@@ -57,6 +57,27 @@ const COLUMNS = [
   { name: "Certificate ends", cell: expiry },
 ];
 
+const HOST_COLUMNS = [
+  { name: "Host", value: ([host]) => host },
+  { name: "Number", format: String, value: ([, [first]]) => first.host_number ?? "–" },
+  { name: "Rack", value: ([, servers]) => servers.find(isChunk)?.rack || "–" },
+  { name: "Address", value: ([, [first]]) => first.address.replace(/:\d+$/, "") },
+  { name: "Metadata", value: ([, servers]) => servers.filter((server) => !isChunk(server)).map((server) => server.state).join(", ") || "–" },
+  { name: "Disks", format: number, value: ([, servers]) => servers.filter(isChunk).length },
+  { name: "State", cell: ([, servers]) => hostBadge(servers.filter((server) => server.in_trouble).length, servers.length) },
+];
+const hostBadge = (troubled, all) => (troubled === 0 ? badge("healthy", "up") : troubled < all ? badge("warning", "degraded") : badge("error", "down"));
+
+const DISK_COLUMNS = [
+  { name: "Host", value: (disk) => disk.host },
+  { name: "Disk", value: (disk) => `${disk.server}`, cell: (disk) => serverLink(disk.source, disk.server) },
+  { name: "Path", value: (disk) => disk.path || "–" },
+  { name: "Kind and labels", value: labels },
+  { name: "Size", format: size, value: (disk) => disk.disk_bytes },
+  { name: "Free", format: size, value: (disk) => disk.disk_free_bytes },
+  { name: "State", value: (disk) => disk.state, cell: stateBadges },
+];
+
 function all() {
   const { health } = state.live;
   const matching = state.live.servers.filter((server) => contains(parameter("q"), serverWords(server)));
@@ -68,8 +89,10 @@ function all() {
       h(".buttons", !health.rebalance && action("Rebalance", rebalance), action("Add a host", addHost))),
     health.rebalance && notice("info", `the ${health.rebalance}`, action("Stop rebalance", stopRebalance)),
     silenceNotice(servers),
-    servers.length === 0 ? empty("No server matches. `mooseng node token` adds a host.") : [
+    servers.length === 0 ? empty("No server matches. `mooseng token create host` adds a host.") : [
       limited("racks", columns, 8, (first) => h(".racks", first.map(rack))),
+      card("Hosts", null, table("hosts", [...Map.groupBy(servers, (server) => server.host)], HOST_COLUMNS, ([host]) => host)),
+      card("Disks", null, table("all-disks", servers.filter(isChunk), DISK_COLUMNS, (disk) => disk.source)),
       card("Load", "during the last 10 seconds", table("servers", servers, COLUMNS, (server) => server.source)),
     ],
   ];

@@ -47,7 +47,7 @@ pub async fn connect(
     let text = store.read().await?.remove(CREDENTIAL).unwrap_or_default().0;
     let credential = credentials::decode(&text).ok_or_else(|| {
         format!(
-            "token: the Secret {} has no credential; pass a token from `mooseng access grant`",
+            "token: the Secret {} has no credential; pass a token from `mooseng export create`",
             store.name
         )
     })?;

@@ -1,4 +1,4 @@
-//! `mooseng access`: grants, lists and revokes exports.
+//! `mooseng export`: grants, lists and revokes exports.
 
 use super::client::{parse_subcommand, run_client, with_subcommands};
 use super::consent::Consent;
@@ -29,7 +29,7 @@ const REVOKE_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Subcommand)]
 enum AccessCommand {
     /// Export a directory to one client, and print the token with which it mounts
-    Grant {
+    Create {
         /// A name for the client, such as its host name
         name: String,
         /// A directory of the cluster
@@ -44,8 +44,8 @@ enum AccessCommand {
         broker: Option<Principal>,
     },
     /// Print the S3 keys of an export that has a broker, for a shell
-    Key {
-        /// The name that `access ls` shows
+    Keys {
+        /// The name that `export ls` shows
         name: String,
         /// Print JSON
         #[arg(long)]
@@ -58,8 +58,8 @@ enum AccessCommand {
         json: bool,
     },
     /// End an export and its sessions. The client's credential is useless from then on
-    Revoke {
-        /// The name that `access ls` shows
+    Rm {
+        /// The name that `export ls` shows
         name: String,
         #[command(flatten)]
         consent: Consent,
@@ -67,7 +67,7 @@ enum AccessCommand {
 }
 
 pub(super) fn command() -> Command {
-    with_subcommands::<AccessCommand>("access", "Grant or revoke a client's access to a directory")
+    with_subcommands::<AccessCommand>("export", "Give a client access to one directory, or end that")
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
@@ -75,17 +75,17 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     run_client(settings, async |env, settings| {
         let mut leader = Leader::new(&env, settings);
         match subcommand {
-            AccessCommand::Grant { name, path, options, broker } => {
+            AccessCommand::Create { name, path, options, broker } => {
                 let export = grant(&mut leader, name, &path, &options, broker).await?;
                 match &export.broker {
                     Some(broker) => print_line(format_args!(
-                        "{broker} admits the clients of {0}; `mooseng access key {0}` prints its S3 keys",
+                        "{broker} admits the clients of {0}; `mooseng export keys {0}` prints its S3 keys",
                         export.name()
                     )),
                     None => print_token(&mut leader, &export).await,
                 }
             }
-            AccessCommand::Key { name, json } => print_key(&key(&mut leader, &name).await?, json),
+            AccessCommand::Keys { name, json } => print_key(&key(&mut leader, &name).await?, json),
             AccessCommand::Ls { json } => {
                 let mut exports = list(&mut leader).await?;
                 exports.retain(|(_, status)| !status.revoked);
@@ -97,7 +97,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
                 }
                 lines(&exports).iter().try_for_each(print_line)
             }
-            AccessCommand::Revoke { name, consent } => revoke(&mut leader, &name, consent).await,
+            AccessCommand::Rm { name, consent } => revoke(&mut leader, &name, consent).await,
         }
     })
 }
@@ -219,7 +219,7 @@ pub(super) async fn key(leader: &mut Leader, name: &str) -> Result<BrokeredExpor
         let page = leader.call(list).await?.exports;
         if page.is_empty() {
             return Err(CliError::Other(format!(
-                "{name} has no export with a broker; see `mooseng access ls`, and --broker of `mooseng access grant`"
+                "{name} has no export with a broker; see `mooseng export ls`, and --broker of `mooseng export create`"
             )));
         }
         for listed in page {
@@ -264,7 +264,7 @@ async fn revoke(leader: &mut Leader, name: &str, consent: Consent) -> Result<(),
     let mut all = list(leader).await?;
     all.retain(|(export, _)| export.name() == name);
     if all.is_empty() {
-        return Err(CliError::Other(format!("{name} has no export; see `mooseng access ls`")));
+        return Err(CliError::Other(format!("{name} has no export; see `mooseng export ls`")));
     }
     let effect =
         format!("The mounts of {name} end, and lose what they have not synced. It will need a new token.");

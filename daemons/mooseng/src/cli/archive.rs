@@ -1,10 +1,9 @@
-//! `mooseng archive`: lists or verifies the archive of a metalogger. It needs no cluster.
+//! Lists or verifies the archive of a metalogger. It needs no cluster.
 
-use super::failure::CliError;
+use super::failure::{CliError, EXIT_ERROR, EXIT_WARNING};
 use super::output::{count, escaped, print_line, table};
 use super::process::run_main;
-use super::restore::plan::flag;
-use clap::{Arg, ArgMatches, Command, value_parser};
+
 use mooseng_core::env::Env;
 use mooseng_machine::RealEnv;
 use mooseng_machine::calendar::utc;
@@ -12,34 +11,13 @@ use mooseng_meta_logger::archive::FileKind;
 use mooseng_meta_logger::restore::{self, Listing, RestoreError};
 use mooseng_meta_logger::verify::{self, Verdict};
 use serde_json::{Value, json};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-pub(super) fn command() -> Command {
-    let subcommand = |name: &'static str, about: &'static str| {
-        let directory = Arg::new("directory").value_name("DIRECTORY").value_parser(value_parser!(PathBuf));
-        Command::new(name)
-            .about(about)
-            .arg(directory.required(true).help("The data directory of a metalogger, or a copy of it"))
-            .arg(flag("json", "Print JSON"))
-    };
-    Command::new("archive")
-        .about("List or verify the archive of a metalogger")
-        .subcommand_required(true)
-        .arg_required_else_help(true)
-        .subcommand(subcommand("ls", "List the restore points, the backups and the gaps"))
-        .subcommand(subcommand(
-            "verify",
-            "Check all files, replay them, and compare the hashes of all points",
-        ))
+pub(super) fn verify(directory: &Path, is_json: bool) -> Result<(), CliError> {
+    print_verdict(&read(directory, verify::run)?, is_json)
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let (name, matches) = matches.subcommand().expect("clap requires a subcommand");
-    let directory = matches.get_one::<PathBuf>("directory").expect("clap requires a directory");
-    let is_json = matches.get_flag("json");
-    if name == "verify" {
-        return print_verdict(&read(directory, verify::run)?, is_json);
-    }
+pub(super) fn list(directory: &Path, is_json: bool) -> Result<(), CliError> {
     let listing = read(directory, restore::list)?;
     match is_json {
         true => print_line(format_args!("{:#}", to_json(&listing))),
@@ -126,5 +104,9 @@ fn print_verdict(verdict: &Verdict, is_json: bool) -> Result<(), CliError> {
         warnings.iter().try_for_each(|warning| print_line(format_args!("warning: {warning}")))?;
         problems.iter().try_for_each(|problem| print_line(escaped(problem)))?;
     }
-    if problems.is_empty() { Ok(()) } else { Err(CliError::Reported { exit_code: 1 }) }
+    match (problems.is_empty(), warnings.is_empty()) {
+        (true, true) => Ok(()),
+        (true, false) => Err(CliError::Reported { exit_code: EXIT_WARNING }),
+        (false, _) => Err(CliError::Reported { exit_code: EXIT_ERROR }),
+    }
 }

@@ -1,17 +1,17 @@
 //! `mooseng backup`: writes the metadata to a file, describes or verifies such a file, or releases its data.
 
-mod held;
+pub(super) mod held;
 mod target;
 
+use super::archive;
 use super::client::{self, ClientSettings, run_client};
-use super::consent::confirm;
 use super::failure::CliError;
 use super::leader::Leader;
 use super::master_keys;
 use super::node::report;
 use super::output::{count, escaped, human_size, print_line};
 use super::restore::plan::advise;
-use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
+use clap::{ArgMatches, Args};
 use mooseng_core::id::ClusterId;
 use mooseng_core::time::WallTime;
 use mooseng_machine::RealEnv;
@@ -27,74 +27,79 @@ use std::io::BufReader;
 use std::path::{Path, PathBuf};
 pub(super) use target::FileTarget;
 
-const RELEASED: &str = "released; a restore may now miss data that files no longer have";
-const RELEASE_WARNING: &str = "\
-Without a file, this releases ALL backups. The cluster will DELETE the data that
-only they hold, so no restore can bring back removed or overwritten files.";
-
-pub(super) fn command() -> Command {
-    let flag = |name: &'static str, help| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
-    let file = Arg::new("file")
-        .value_name("FILE")
-        .value_parser(value_parser!(PathBuf))
-        .help("The backup file, with a `/` or `.` in its path; with --release also its number");
-    let command = Command::new("backup")
-        .about("Save the metadata to a file; the cluster keeps the data of its newest backups")
-        .subcommand(held::command())
-        .subcommand_negates_reqs(true)
-        .arg(file.required_unless_present("release"))
-        .arg(flag("no-hold", "Only save the metadata; the cluster does not keep their data"))
-        .arg(flag("info", "Describe an existing backup"))
-        .arg(flag("verify", "Read an existing backup in full, and check it and the master key"))
-        .arg(
-            Arg::new("master-key")
-                .long("master-key")
-                .value_name("FILE")
-                .value_parser(value_parser!(PathBuf))
-                .requires("verify")
-                .help("The master key to check [default: /etc/mooseng/master.key, if it exists]"),
-        )
-        .arg(
-            flag("release", "Stop keeping the data of this backup, or without FILE of all")
-                .conflicts_with("json"),
-        )
-        .arg(flag("yes", "Do not ask before releasing").requires("release"))
-        .arg(flag("json", "Print JSON"))
-        .group(ArgGroup::new("action").args(["no-hold", "info", "verify", "release"]));
-    client::SECTION.flags(command)
+/// Save the metadata to a file; the cluster keeps the data of its newest backups
+#[derive(Args)]
+pub(super) struct CreateOptions {
+    /// The new backup
+    file: PathBuf,
+    /// Only save the metadata; the cluster does not keep their data
+    #[arg(long)]
+    no_hold: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    if let Some(list) = matches.subcommand_matches("ls") {
-        return held::list(list);
+/// Describe a backup, or list the restore points, backups and gaps of an archive
+#[derive(Args)]
+pub(super) struct ShowOptions {
+    /// A backup, or the data directory of a metalogger
+    #[arg(value_name = "FILE|DIRECTORY")]
+    path: PathBuf,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Read a backup in full and check its master key, or replay an archive and compare its hashes
+#[derive(Args)]
+pub(super) struct VerifyOptions {
+    /// A backup, or the data directory of a metalogger
+    #[arg(value_name = "FILE|DIRECTORY")]
+    path: PathBuf,
+    /// The master key to check [default: /etc/mooseng/master.key, if it exists]
+    #[arg(long, value_name = "FILE")]
+    master_key: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) fn show(matches: &ArgMatches) -> Result<(), CliError> {
+    let ShowOptions { path, json } = client::parse(matches)?;
+    if path.is_dir() {
+        archive::list(&path, json)
+    } else {
+        print_info(&path, "not verified", &read_info(&path)?, json)
     }
-    let path = match matches.get_one::<PathBuf>("file") {
-        Some(path) if !matches.get_flag("release") => path,
-        path => return release(matches, path),
-    };
-    let print = |outcome, info: &ImageInfo| print_info(path, outcome, info, matches.get_flag("json"));
-    if matches.get_flag("info") {
-        return print("not verified", &read_info(path)?);
+}
+
+pub(super) fn verify(matches: &ArgMatches) -> Result<(), CliError> {
+    let VerifyOptions { path, master_key, json } = client::parse(matches)?;
+    if path.is_dir() {
+        return archive::verify(&path, json);
     }
-    if matches.get_flag("verify") {
-        let (info, states) = read(path)?;
-        let inconsistent =
-            |why| format!("intact, but its metadata are inconsistent ({why}); run `mooseng fsck`");
-        check_groups(&info, &states).map_err(|why| about(path, inconsistent(why)))?;
-        print(check_master_key(matches.get_one("master-key"), &states[0])?, &info)?;
-        return advise(
-            "data      not checked; `mooseng backup ls` lists the backups that are still held",
-            matches,
-        );
-    }
-    check_is_file_name(path)?;
+    let found = |why: &dyn Display| CliError::Found(about(&path, why).0);
+    let (info, states) = file::read(open(&path)?).map_err(|error| found(&error))?;
+    check_groups(&info, &states).map_err(|why| {
+        found(&format!("intact, but its metadata are inconsistent ({why}); run `mooseng cluster fsck`"))
+    })?;
+    let outcome = check_master_key(master_key.as_ref(), &states[0])
+        .map_err(|error| CliError::Found(error.to_string()))?;
+    print_info(&path, outcome, &info, json)?;
+    advise("data      not checked; `mooseng backup ls` lists the backups that are still held", matches)
+}
+
+pub(super) fn create(matches: &ArgMatches) -> Result<(), CliError> {
+    let options: CreateOptions = client::parse(matches)?;
+    let path = &options.file;
     let (settings, mut target) = (ClientSettings::read(matches)?, FileTarget::create(path)?);
     run_client(settings, async |env, settings| {
-        let hold = !matches.get_flag("no-hold");
+        let hold = !options.no_hold;
         let mut leader = Leader::new(&env, settings.clone());
         let before = report(&mut leader).await?.held_backups;
         let taken = backup::take(&mut leader_client(&env, settings), &mut target, hold).await;
-        print("written", &taken.map_err(|error| name_file(path, error))?)?;
+        print_info(path, "written", &taken.map_err(|error| name_file(path, error))?, options.json)?;
         // The backup has succeeded, even if the leader is gone now.
         let Ok(after) = report(&mut leader).await else { return Ok(()) };
         before.iter().filter(|old| !after.held_backups.contains(old)).try_for_each(|old| {
@@ -104,33 +109,6 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
                 matches,
             )
         })
-    })
-}
-
-/// Refuses a bare word, which may be meant as a subcommand. A backup by mistake would release the oldest one.
-fn check_is_file_name(path: &Path) -> Result<(), CliError> {
-    let name = escaped(&path.to_string_lossy());
-    if name.contains(['/', '.']) {
-        return Ok(());
-    }
-    Err(CliError::Usage(format!(
-        "file: `{name}` is no subcommand; see --help, or write ./{name} to take a backup into that file"
-    )))
-}
-
-fn release(matches: &ArgMatches, path: Option<&PathBuf>) -> Result<(), CliError> {
-    if let Some(number) = path.and_then(|path| path.to_str()?.parse().ok()) {
-        return held::release(matches, number);
-    }
-    let info = path.map(|path| read_info(path)).transpose()?;
-    let settings = ClientSettings::read(matches)?;
-    if path.is_none() && !matches.get_flag("yes") {
-        print_line(RELEASE_WARNING)?;
-        confirm()?;
-    }
-    run_client(settings, async |env, settings| {
-        leader_client(&env, settings).release(info.as_ref()).await?;
-        print_line(RELEASED)
     })
 }
 

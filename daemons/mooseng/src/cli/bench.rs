@@ -25,7 +25,7 @@ const NO_RUNS: &str = "there are no such results yet; `mooseng bench run` makes 
 #[derive(Subcommand)]
 enum BenchCommand {
     /// List the benchmarks
-    List,
+    Ls,
     /// Measure targets in turns, and save the results
     Run(Request),
     /// Compare the targets of one run, or the last targets of two runs
@@ -88,7 +88,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         )));
     }
     match BenchCommand::from_arg_matches(matches).map_err(|error| CliError::Other(error.to_string()))? {
-        BenchCommand::List => {
+        BenchCommand::Ls => {
             let benchmarks = mooseng_suite::list();
             options.print(Output { json: json!(benchmarks), text: text::benchmarks(&benchmarks) })
         }

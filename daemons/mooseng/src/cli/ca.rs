@@ -1,4 +1,4 @@
-//! `mooseng ca`: replaces the cluster's CA and master key, and shows how far that is.
+//! `mooseng security ca`: replaces the cluster's CA and master key, and shows how far that is.
 
 use super::client::{ClientSettings, parse_subcommand, run_client, with_subcommands};
 use super::consent::Consent;
@@ -44,7 +44,7 @@ enum CaCommand {
         consent: Consent,
     },
     /// Show the CA, the step of a rotation, and the members that it waits for
-    Status {
+    Show {
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -69,7 +69,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             }
             Ok(())
         }
-        CaCommand::Status { json } => {
+        CaCommand::Show { json } => {
             let status = status(&mut Leader::new(&env, settings)).await?;
             if json {
                 return print_line(format_args!("{:#}", to_json(&status)));
@@ -108,6 +108,7 @@ async fn rotate(
         let lost = if forget { " The new master.key restores no earlier backup." } else { "" };
         consent.ask(&format!("{EFFECT}{skipped}{lost}")).await?;
     }
+    consent.announce("This follows the rotation in progress.")?;
     call(leader, async |client, deadline| client.rotate_authority(&request, deadline).await).await?;
     let end = (request.steps + 1).next_multiple_of(RotationStage::ALL.len() as u64);
     let (mut steps, mut intervals, mut named) = (None, 0, Vec::new());
@@ -116,7 +117,7 @@ async fn rotate(
         if status.steps >= end {
             print_line(format_args!("the CA is replaced by {}", to_hex(&status.fingerprint)))?;
             if force {
-                print_line("admit each skipped host again with `mooseng node token --for NODE`")?;
+                print_line("admit each skipped host again with `mooseng token create host --for HOST`")?;
             }
             return print_line("back up master.key of a metadata host again: later backups need its new key");
         }

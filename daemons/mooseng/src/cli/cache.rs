@@ -1,4 +1,4 @@
-//! `mooseng cache`: walks a tree in a mount, and asks the mount to warm, count or drop each file in its disk cache.
+//! `mooseng file cache`: walks a tree in a mount, and asks the mount to warm, count or drop each file in its disk cache.
 
 use super::failure::CliError;
 use super::output::{count, escaped, human_size, print_line};
@@ -19,7 +19,7 @@ const THREADS: usize = 8;
 
 const ACTIONS: [(&str, CacheAction, &str); 3] = [
     ("warm", CacheAction::Warm, "Fetch files into the disk cache"),
-    ("status", CacheAction::Status, "Show how much of the files is cached"),
+    ("show", CacheAction::Status, "Show how much of the files is cached"),
     ("drop", CacheAction::Drop, "Remove files from the disk cache"),
 ];
 

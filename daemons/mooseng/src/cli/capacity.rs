@@ -1,4 +1,4 @@
-//! `mooseng capacity`: when the chunk servers will be full, by a console's history.
+//! `mooseng cluster capacity`: when the chunk servers will be full, by a console's history.
 
 use super::client::{self, parse_subcommand, run_client};
 use super::console::Consoles;
@@ -32,7 +32,7 @@ fn disks(text: &str) -> Result<u64, &'static str> {
 
 pub(super) fn command() -> Command {
     let command = Command::new("capacity").about("Forecast when the cluster will be full");
-    client::SECTION.flags(CapacityOptions::augment_args(command))
+    client::flags(CapacityOptions::augment_args(command))
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {

@@ -1,4 +1,4 @@
-//! `mooseng chunk`: a chunk server.
+//! `mooseng server chunk`: a chunk server.
 
 mod buckets;
 mod compaction;
@@ -41,9 +41,9 @@ pub(super) static SECTION: Section = Section {
             "disks",
             "DIRECTORY",
             None,
-            "Instead of data: the files that `node add-disk` writes, one for each disk",
+            "Instead of data: the files that `disk add` writes, one for each disk",
         ),
-        key("buckets", "DIRECTORY", None, "The files that `node add-bucket` writes, one for each bucket"),
+        key("buckets", "DIRECTORY", None, "The files that `disk bucket add` writes, one for each bucket"),
         key("server", "NUMBER", None, "Server ID, unique within the cluster"),
         key("listen", "HOST:PORT", None, "Address to listen on and to advertise to the cluster"),
         SettingKey { default: None, ..credential::METADATA },
@@ -119,9 +119,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     match &data {
         Some(data) => data_directory::check(data, matches)?,
         None if matches.get_flag(data_directory::CREATE) => {
-            return Err(CliError::Usage(
-                "--create: needs data; a host uses `mooseng node add-disk`".to_owned(),
-            ));
+            return Err(CliError::Usage("--create: needs data; a host uses `mooseng disk add`".to_owned()));
         }
         None => {}
     }

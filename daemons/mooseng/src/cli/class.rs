@@ -19,7 +19,7 @@ use serde_json::json;
 #[derive(Subcommand)]
 enum ClassCommand {
     /// Define a named class, or replace its definition; its existing data then follow the new one
-    Define(definitions::DefineOptions),
+    Create(definitions::DefineOptions),
     /// List the classes, with the data in each stage
     Ls {
         /// Print JSON
@@ -33,7 +33,7 @@ enum ClassCommand {
 #[derive(Subcommand)]
 enum PathCommand {
     /// Show the storage class for new data
-    Get {
+    Show {
         path: NsPath,
         #[arg(long)]
         json: bool,
@@ -72,16 +72,13 @@ pub(super) fn class_text(text: &str) -> Result<String, ParseClassError> {
 }
 
 pub(super) fn command() -> Command {
-    with_subcommands::<ClassCommand>(
-        "class",
-        "Define, list, get or set storage classes (redundancy, tiers, compression)",
-    )
+    with_subcommands::<ClassCommand>("class", "Choose redundancy, tiers and compression with storage classes")
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, subcommand) = parse_subcommand(matches)?;
     match subcommand {
-        ClassCommand::Define(options) => definitions::define(settings, &options),
+        ClassCommand::Create(options) => definitions::define(settings, &options),
         ClassCommand::Ls { json } => run_client(settings, async |env, settings| {
             definitions::list(&mut Leader::new(&env, settings), json).await
         }),
@@ -93,7 +90,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 
 async fn execute(namespace: &Namespace, subcommand: PathCommand) -> Result<(), CliError> {
     let (path, json) = match subcommand {
-        PathCommand::Get { path, json } => (path, json),
+        PathCommand::Show { path, json } => (path, json),
         PathCommand::Set { path, class, recursive, no_wait, force, change_key, json } => {
             let Attr { inode, class: old, .. } = namespace.find(&path).await?;
             let classes = namespace.classes().await?;

@@ -2,13 +2,14 @@
 
 use super::credential::{self, CREDENTIAL, METADATA};
 use super::failure::CliError;
+use super::leader::Leader;
 use super::members_file::MEMBERS_FILE;
 use super::ns::mounted::{self, NamedMount};
 use super::ns::with_namespace;
 use super::{SECTIONS, host, renewal, settings, up};
 use crate::credentials;
 use crate::settings::{RoleSettings, Section, SettingsError, key};
-use clap::{ArgMatches, Command, FromArgMatches, Subcommand};
+use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use mooseng_core::env::Address;
 use mooseng_core::identity::Role;
 use mooseng_machine::RealEnv;
@@ -18,7 +19,7 @@ use std::time::Duration;
 pub(super) static SECTION: Section = Section {
     name: "client",
     keys: &[
-        METADATA.with_hidden_alias("servers"),
+        METADATA,
         key("timeout", "TIME", Some("10s"), "How long to wait for a reply"),
         key("region", "NAME", None, "A region of `mooseng up --regions`; by default r1"),
         CREDENTIAL,
@@ -116,18 +117,48 @@ pub(super) fn with_default_file(settings: RoleSettings) -> Result<RoleSettings, 
     settings.with_file(Some(&file), &SECTIONS)
 }
 
+/// Adds the flags that find the cluster. Help lists them last.
+pub(super) fn flags(command: Command) -> Command {
+    command.args(connection_flags())
+}
+
+pub(super) fn connection_flags() -> Vec<clap::Arg> {
+    let own = SECTION.flags(Command::new(SECTION.name));
+    own.get_arguments().map(|flag| flag.clone().help_heading("Connection")).collect()
+}
+
+/// Builds a command that needs no cluster. The tree gives it its name.
+pub(super) fn local_command<A: Args>() -> Command {
+    A::augment_args(Command::new(""))
+}
+
+pub(super) fn command<A: Args>() -> Command {
+    flags(local_command::<A>())
+}
+
+pub(super) fn parse<A: FromArgMatches>(matches: &ArgMatches) -> Result<A, CliError> {
+    A::from_arg_matches(matches).map_err(|error| CliError::Other(error.to_string()))
+}
+
+/// Runs a command that calls the leader.
+pub(super) fn with_leader<A: FromArgMatches>(
+    matches: &ArgMatches,
+    command: impl AsyncFnOnce(&mut Leader, A) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    let (settings, options) = parse_subcommand(matches)?;
+    run_client(settings, async |env, settings| command(&mut Leader::new(&env, settings), options).await)
+}
+
 /// Builds a client command with the subcommands `V`.
 pub(super) fn with_subcommands<V: Subcommand>(name: &'static str, about: &'static str) -> Command {
-    V::augment_subcommands(SECTION.flags(Command::new(name).about(about))).subcommand_required(true)
+    V::augment_subcommands(flags(Command::new(name).about(about))).subcommand_required(true)
 }
 
 /// Parses the client settings and the chosen subcommand.
 pub(super) fn parse_subcommand<V: FromArgMatches>(
     matches: &ArgMatches,
 ) -> Result<(ClientSettings, V), CliError> {
-    let settings = ClientSettings::read(matches)?;
-    let subcommand = V::from_arg_matches(matches).map_err(|error| CliError::Other(error.to_string()))?;
-    Ok((settings, subcommand))
+    Ok((ClientSettings::read(matches)?, parse(matches)?))
 }
 
 /// Runs a subcommand in a diskless environment, with a credential that the servers do not refuse.

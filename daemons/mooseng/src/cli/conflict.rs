@@ -1,4 +1,4 @@
-//! `mooseng conflict`: what regions did at the same time, and which of it stays.
+//! `mooseng volume conflict`: what regions did at the same time, and which of it stays.
 
 use super::client::parse_subcommand;
 use super::failure::CliError;
@@ -22,7 +22,7 @@ enum ConflictCommand {
     Ls { volume: Option<PathOr<u16>> },
     /// Decide a conflict, for all regions
     Resolve {
-        /// From the column PATH of `conflict ls`
+        /// From the column PATH of `volume conflict ls`
         path: NsPath,
         /// `this` replaces OTHER by PATH, `other` deletes PATH, and `both` only clears the record
         #[arg(long, value_name = "this|other|both")]
@@ -78,7 +78,7 @@ async fn resolve(
     inode: Option<u64>,
 ) -> Result<Printout, CliError> {
     let shown = path.to_string();
-    let unknown = || failed(format!("{shown}: has no conflict; use a PATH of `mooseng conflict ls`"));
+    let unknown = || failed(format!("{shown}: has no conflict; use a PATH of `mooseng volume conflict ls`"));
     let mut volumes = own.table().await?.volumes.into_iter();
     let (volume, entry) = volumes
         .find(|(_, entry)| path.to_bytes().starts_with(&full_path(&entry.path, b"")))
@@ -89,7 +89,7 @@ async fn resolve(
     });
     found.retain(|listed| inode.is_none_or(|inode| inode == listed.conflict.inode.raw()));
     if found.len() > 1 {
-        let remedy = "choose one with --inode, from `mooseng conflict ls --json`";
+        let remedy = "choose one with --inode, from `mooseng volume conflict ls --json`";
         return Err(failed(format!("{shown}: has {} conflicts; {remedy}", found.len())));
     }
     let conflict = &found.first().ok_or_else(unknown)?.conflict;
@@ -126,5 +126,5 @@ pub(super) async fn save_unsent(
     };
     let result = saving.await;
     target.close().await;
-    result.map_err(|error| failed(format!("{error}; the unsaved files stay in `mooseng conflict ls`")))
+    result.map_err(|error| failed(format!("{error}; the unsaved files stay in `mooseng volume conflict ls`")))
 }

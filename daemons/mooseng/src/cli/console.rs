@@ -1,4 +1,4 @@
-//! `mooseng console`: runs a web console, or prints a link that signs in to one.
+//! Runs a web console, or prints a link that signs in to one.
 
 mod asking;
 mod certificate;
@@ -88,9 +88,8 @@ impl FromText for Collector {
 }
 
 pub(super) fn command() -> Command {
-    let login = Command::new("login").about("Print a link that signs you in; it works once, within an hour");
     SECTION
-        .flags(Command::new("console").about("Run a web console, or sign in to one"))
+        .flags(Command::new("console").about("Run a web console"))
         .mut_args(|flag| flag.global(false))
         .arg(parent_argument())
         .arg(
@@ -98,23 +97,28 @@ pub(super) fn command() -> Command {
                 "Serve nothing; keep a credential in FILE, for a console that may not read an operator's",
             ),
         )
-        .args_conflicts_with_subcommands(true)
-        .subcommand(client::SECTION.flags(login))
+}
+
+pub(super) fn link_command() -> Command {
+    client::flags(
+        Command::new("console")
+            .about("Print a link that signs you in to the console; it works once, within an hour"),
+    )
+}
+
+pub(super) fn print_links(matches: &ArgMatches) -> Result<(), CliError> {
+    run_client(ClientSettings::read(matches)?, async |env, settings| {
+        links(&env, &settings).await?.iter().try_for_each(print_line)
+    })
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    if let Some(login) = matches.subcommand_matches("login") {
-        return run_client(ClientSettings::read(login)?, async |env, settings| {
-            links(&env, &settings).await?.iter().try_for_each(print_line)
-        });
-    }
     let settings = with_default_file(settings(&SECTION, matches)?)?;
     if let Some(file) = matches.get_one::<PathBuf>(CERTIFY) {
         return run_main(run_until_signal(certify(&settings, file.clone())));
     }
     if settings.text("data").is_none() {
-        let line =
-            "data: not set; pass --data to run a console, or sign in to one with `mooseng console login`";
+        let line = "data: not set; pass --data to run a console, or sign in to one with `mooseng token create console`";
         return Err(CliError::Usage(line.to_owned()));
     }
     exit_with_parent(matches, Signal::KILL)?;
@@ -202,7 +206,10 @@ async fn serve(settings: &RoleSettings) -> Result<(), CliError> {
     let console = Console::new(env.clone(), config, store);
     let result = run_until_signal(async {
         certifier.obtain(&env, &console).await;
-        env.log(LogLevel::Info, format!("the console is at {url}; `mooseng console login` prints a link"));
+        env.log(
+            LogLevel::Info,
+            format!("the console is at {url}; `mooseng token create console` prints a link"),
+        );
         join(console.serve(pages, reports), certifier.keep(&env, &console)).await;
         Ok::<_, CliError>(())
     })

@@ -3,6 +3,7 @@
 
 mod command;
 pub(super) mod ls;
+pub(super) mod tokens;
 
 pub(super) use command::{command, run};
 pub(super) use mooseng_fs::credentials::{directory, own_directory};

@@ -42,7 +42,7 @@ pub(super) fn check(data: &Path, matches: &ArgMatches) -> Result<(), CliError> {
     }
     let data = data.display();
     Err(CliError::Other(format!(
-        "data: {data} has no store; mount its disk. If its data are lost for good, run `mooseng node add-disk {data}`, \
+        "data: {data} has no store; mount its disk. If its data are lost for good, run `mooseng disk add {data}`, \
          or without a host pass --create"
     )))
 }

@@ -1,4 +1,4 @@
-//! `mooseng events`: the state changes of all processes, as a console has stored them.
+//! `mooseng cluster events`: the state changes of all processes, as a console has stored them.
 
 use super::client::{self, parse_subcommand, run_client};
 use super::console::{Consoles, parse_time, seconds_ago};
@@ -34,7 +34,7 @@ struct EventsOptions {
 
 pub(super) fn command() -> Command {
     let command = Command::new("events").about("Show what has happened in the cluster");
-    client::SECTION.flags(EventsOptions::augment_args(command))
+    client::flags(EventsOptions::augment_args(command))
 }
 
 pub(super) fn line(Event { time_ms, level, source, message, .. }: &Event) -> String {

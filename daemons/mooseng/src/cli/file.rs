@@ -1,17 +1,17 @@
-//! `mooseng file`. Its `info` shows a file's layout and where its parts are stored.
+//! `mooseng file show`: a file's layout and where its parts are stored.
 
-mod holders;
-mod ls;
+pub(super) mod find;
+pub(super) mod holders;
 mod summary;
 mod which;
 
-use super::client::{ClientSettings, with_subcommands};
+use super::client::parse_subcommand;
 use super::failure::CliError;
 use super::leader::Leader;
 use super::ns::path::NsPath;
 use super::ns::{Namespace, unexpected_reply, with_namespace};
 use super::output::{count, escaped, liveness_name, print_line};
-use clap::{ArgMatches, Command, FromArgMatches, Subcommand};
+use clap::{ArgMatches, Args};
 use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::extent::{FileExtent, SliceInfo};
 use mooseng_core::id::{ServerId, SliceId};
@@ -22,42 +22,22 @@ use mooseng_net::proto::drain::{DrainClient, FindDamageRequest};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-#[derive(Subcommand)]
-enum FileCommand {
-    /// Show which servers store a file, and how many of them may fail
-    Info {
-        path: NsPath,
-        /// Also list every extent, slice and part
-        #[arg(short, long)]
-        verbose: bool,
-        #[arg(long)]
-        json: bool,
-    },
-    /// List the paths of files whose data are unreadable, at risk or incomplete
-    Ls(ls::LsOptions),
-    /// Show who has a file or directory open, locked or delegated, and who waits
-    Holders(holders::HoldersOptions),
-    /// Find the paths behind an ID from a log, a disk or the console
-    Which(which::WhichOptions),
+/// Show which servers store a file, and how many of them may fail
+#[derive(Args)]
+pub(super) struct ShowOptions {
+    /// A regular file
+    path: NsPath,
+    /// Also list every extent, slice and part
+    #[arg(short, long)]
+    verbose: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
 }
 
-pub(super) fn command() -> Command {
-    with_subcommands::<FileCommand>("file", "Inspect a file's layout and holders, or find files")
-}
-
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let settings = || ClientSettings::read(matches);
-    let command =
-        FileCommand::from_arg_matches(matches).map_err(|error| CliError::Other(error.to_string()))?;
-    let (path, verbose, json) = match command {
-        FileCommand::Info { path, verbose, json } => (path, verbose, json),
-        FileCommand::Ls(options) => return ls::run(settings()?, &options),
-        FileCommand::Holders(options) => {
-            return holders::run(ClientSettings::read_unchecked(matches)?, &options);
-        }
-        FileCommand::Which(options) => return which::run(settings()?, &options),
-    };
-    with_namespace(settings()?, async |namespace| {
+pub(super) fn show(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, ShowOptions { path, verbose, json }) = parse_subcommand(matches)?;
+    with_namespace(settings, async |namespace| {
         let mut info = FileInfo::fetch(namespace, &path).await?;
         if namespace.session.export().is_none() {
             info.fetch_damage(&mut namespace.leader()).await?;

@@ -1,4 +1,4 @@
-//! `mooseng fsck`: checks a running cluster, and prints the findings with their remedies.
+//! `mooseng cluster fsck`: checks a running cluster, and prints the findings with their remedies.
 
 use super::backup::leader_client;
 use super::client::{self, ClientSettings, run_client};
@@ -10,16 +10,14 @@ use mooseng_machine::calendar::utc;
 use mooseng_meta_server::fsck::{self, Finding, FindingKind, FsckReport};
 use serde_json::{Map, Value, json};
 
-pub(super) const NAME: &str = "fsck";
-
 pub(super) fn command() -> Command {
     let flag = |name: &'static str, help| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
-    let command = Command::new(NAME)
+    let command = Command::new("fsck")
         .about("Check the tree, the link counts and the data of a running cluster")
         .after_help("Exit codes: 0 CLEAN, 1 WARNING, 2 ERROR, 3 the check itself failed")
         .arg(flag("verify", "Also have all servers read all data and metadata, and compare their checksums"))
         .arg(flag("json", "Print JSON"));
-    client::SECTION.flags(command)
+    client::flags(command)
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {

@@ -1,4 +1,4 @@
-//! `mooseng gateway`: the only process of a cluster that talks to other regions.
+//! `mooseng server gateway`: the only process of a cluster that talks to other regions.
 
 use super::credential::{self, CREDENTIAL, METADATA};
 use super::failure::CliError;
@@ -63,7 +63,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         reloader.start(&env);
         credential::adopt_and_follow(&env, &path)?;
         let Some(own) = env.net().identity().filter(|own| own.principal.role() == Role::Gateway) else {
-            let problem = "is not a gateway's; get one with `mooseng credential token gateway/NAME`";
+            let problem = "is not a gateway's; get one with `mooseng token create gateway/NAME`";
             return Err(CredentialError::new(&path, problem).into());
         };
         config.entry.name = own.principal.name().to_owned();

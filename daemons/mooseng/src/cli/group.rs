@@ -1,4 +1,4 @@
-//! `mooseng group`: the Raft groups that share the metadata.
+//! `mooseng cluster group`: the Raft groups that share the metadata.
 
 use super::client::{ClientSettings, parse_subcommand, run_client, with_subcommands};
 use super::failure::CliError;
@@ -33,7 +33,7 @@ enum GroupCommand {
         json: bool,
     },
     /// Add an empty group, which owns no slot
-    Add {
+    Create {
         /// Add this many groups
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..GROUPS_MAX))]
         count: u64,
@@ -50,7 +50,7 @@ enum GroupCommand {
         json: bool,
     },
     /// Move all slots of a group to the other groups, and delete it; its number is never used again
-    Remove {
+    Rm {
         /// The number of the group
         group: u64,
         /// Print JSON
@@ -62,7 +62,7 @@ enum GroupCommand {
         /// The number of the group
         group: u64,
         /// The numbers of three or five metadata servers, as in 1,4,5
-        #[arg(long, value_name = "SERVERS", value_delimiter = ',', required_unless_present = "auto")]
+        #[arg(long = "to", value_name = "SERVERS", value_delimiter = ',', required_unless_present = "auto")]
         on: Vec<u64>,
         /// Let the balancer choose the servers again
         #[arg(long, conflicts_with = "on")]
@@ -72,7 +72,7 @@ enum GroupCommand {
         json: bool,
     },
     /// Make a server the leader of a group; the balancer leaves it there for an hour
-    Move {
+    Lead {
         /// The number of the group
         group: u64,
         /// The number of the metadata server
@@ -92,7 +92,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, subcommand) = parse_subcommand(matches)?;
     run_client(settings, async |env, settings| match subcommand {
         GroupCommand::Ls { json } => list(&env, &settings, json).await,
-        GroupCommand::Add { count, json } => match &add(&env, settings, count).await?[..] {
+        GroupCommand::Create { count, json } => match &add(&env, settings, count).await?[..] {
             groups if json => {
                 print_line(format_args!("{:#}", json!({ "group": groups.last(), "groups": groups })))
             }
@@ -118,7 +118,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             let half: BTreeSet<_> = mover.slots_of(group).await?.into_iter().skip(1).step_by(2).collect();
             if half.is_empty() {
                 return Err(CliError::Other(format!(
-                    "group: {group} has fewer than two slots; see `mooseng slot ls`"
+                    "group: {group} has fewer than two slots; see `mooseng cluster slot ls`"
                 )));
             }
             let added = add(&env, settings, 1).await?[0];
@@ -127,14 +127,14 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             }
             mover.move_all(half, added).await?.report(json)
         }
-        GroupCommand::Remove { group, json } => {
+        GroupCommand::Rm { group, json } => {
             remove(&env, settings, group).await?;
             match json {
                 true => print_line(format_args!("{:#}", json!({ "group": group, "removed": true }))),
                 false => print_line(format_args!("removed group {group}")),
             }
         }
-        GroupCommand::Move { group, to, json } => {
+        GroupCommand::Lead { group, to, json } => {
             move_leader(&env, settings, MoveLeaderRequest { group, server: to }).await?;
             match json {
                 true => print_line(format_args!("{:#}", json!({ "group": group, "leader": to }))),
@@ -173,7 +173,7 @@ async fn add(env: &RealEnv, settings: ClientSettings, count: u64) -> Result<Vec<
         while !ask(group).await?.ready {
             if env.clock().now() >= end {
                 return Err(CliError::Other(format!(
-                    "group {group} is added, but not ready yet; see `mooseng group ls`"
+                    "group {group} is added, but not ready yet; see `mooseng cluster group ls`"
                 )));
             }
             sleep(env, POLL_PAUSE).await;
@@ -200,7 +200,9 @@ async fn remove(env: &RealEnv, settings: ClientSettings, group: u64) -> Result<(
             progress_at = env.clock().now();
         } else if env.clock().now() >= progress_at + timeout {
             let obstacle = match reply.awaited_sessions.first() {
-                Some(session) => format!("session {session} has not left it; see `mooseng session ls`"),
+                Some(session) => {
+                    format!("session {session} has not left it; see `mooseng cluster session ls`")
+                }
                 None => format!("it has {slots} slots left; see `mooseng status` and the leader's log"),
             };
             return Err(CliError::Other(format!("the removal of group {group} goes on, but {obstacle}")));
@@ -228,11 +230,13 @@ async fn place(env: &RealEnv, settings: ClientSettings, request: &PlaceGroupRequ
     let groups = summaries(&survey(env, &settings).await?);
     Err(CliError::Other(match groups.iter().find(|one| one.group == group && one.leader.is_none()) {
         Some(one) => format!(
-            "group {group} has {}, and moves once its servers are back; see `mooseng group ls`",
+            "group {group} has {}, and moves once its servers are back; see `mooseng cluster group ls`",
             one.state.name()
         ),
         None => {
-            format!("group {group} is still moving; repeat the command to wait, or see `mooseng group ls`")
+            format!(
+                "group {group} is still moving; repeat the command to wait, or see `mooseng cluster group ls`"
+            )
         }
     }))
 }
@@ -259,7 +263,7 @@ async fn move_leader(
 async fn list(env: &RealEnv, settings: &ClientSettings, is_json: bool) -> Result<(), CliError> {
     let groups = summaries(&survey(env, settings).await?);
     if groups.is_empty() {
-        return Err(CliError::Other("no metadata server answers; see `mooseng status`".to_owned()));
+        return Err(CliError::Unanswered("no metadata server answers; see `mooseng status`".to_owned()));
     }
     if is_json {
         return print_line(format_args!("{:#}", groups.iter().map(GroupSummary::to_json).collect::<Value>()));

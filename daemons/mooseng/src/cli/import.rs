@@ -1,4 +1,4 @@
-//! `mooseng import`: copies a tree of MooseFS, or any directory, into a mount.
+//! `mooseng file import`: copies a tree of MooseFS, or any directory, into a mount.
 
 mod attributes;
 mod classes;
@@ -11,14 +11,15 @@ mod record;
 mod tree;
 mod verify;
 
-use super::client::{ClientSettings, parse_subcommand, with_subcommands};
+use super::client::{ClientSettings, parse_subcommand};
+use super::consent::{Consent, confirm};
 use super::failure::CliError;
 use super::ns::path::NsPath;
 use super::ns::with_namespace;
 use super::output::{count, escaped, print_line};
 use super::trash::retention;
 use crate::settings::FromText;
-use clap::{ArgMatches, Args, Command, Subcommand};
+use clap::{ArgMatches, Args};
 use classes::ClassTable;
 use indicatif::{ProgressBar, ProgressStyle};
 use mooseng_admin::trash::TrashTask;
@@ -32,37 +33,29 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tree::Trees;
 
-#[derive(Subcommand)]
-enum ImportCommand {
-    /// Copy a tree of MooseFS, with its goals, trash times and quotas
-    Moosefs {
-        #[command(flatten)]
-        options: ImportOptions,
-        /// Give the files of a goal or storage class another class, as in 3=ec=4+2; later passes remember it
-        #[arg(long = "class", value_name = "GOAL=CLASS", value_parser = classes::choice)]
-        classes: Vec<(String, String)>,
-        /// Propose an `access grant` for each line of this mfsexports.cfg
-        #[arg(long, value_name = "FILE", requires = "plan")]
-        exports: Option<PathBuf>,
-    },
-    /// Copy any directory
-    Directory(ImportOptions),
-}
-
+/// Copy any directory, or a tree of MooseFS, into a mount
 #[derive(Args)]
-struct ImportOptions {
+pub(super) struct ImportOptions {
     /// A directory, which is only read
     source: PathBuf,
     /// A new or empty directory below a mount point; it loses all that the source does not have
     target: NsPath,
-    /// Copy nothing; show the space that is needed, and what would be lost
-    #[arg(long, group = "mode")]
-    plan: bool,
+    /// The source is MooseFS: also copy its goals, trash times and quotas
+    #[arg(long)]
+    moosefs: bool,
+    /// Give the files of a goal or storage class another class, as in 3=ec=4+2; later passes remember it
+    #[arg(long = "map-class", value_name = "GOAL=CLASS", value_parser = classes::choice, requires = "moosefs")]
+    classes: Vec<(String, String)>,
+    /// With --dry-run, propose an export for each line of this mfsexports.cfg
+    #[arg(long, value_name = "FILE", requires_all = ["moosefs", "dry_run"])]
+    exports: Option<PathBuf>,
+    #[command(flatten)]
+    consent: Consent,
     /// End the import: fail if the source still changes, and set the quotas
-    #[arg(long = "final", group = "mode")]
+    #[arg(long = "final", conflicts_with_all = ["dry_run", "verify"])]
     is_final: bool,
     /// Copy nothing; compare all bytes and attributes
-    #[arg(long, group = "mode")]
+    #[arg(long, conflicts_with = "dry_run")]
     verify: bool,
     /// Accept a target with other contents, and compare the bytes of all its files
     #[arg(long)]
@@ -85,28 +78,23 @@ fn time(text: &str) -> Result<Duration, String> {
     Duration::from_text(text).map_err(|why| format!("it {why}; write {}", Duration::FORM))
 }
 
-pub(super) fn command() -> Command {
-    with_subcommands::<ImportCommand>("import", "Copy a tree of MooseFS, or any directory, into a mount")
-}
-
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let (settings, subcommand) = parse_subcommand(matches)?;
-    let (options, choices, exports) = match subcommand {
-        ImportCommand::Moosefs { options, classes, exports } => {
-            (options, Some(BTreeMap::from_iter(classes)), exports)
-        }
-        ImportCommand::Directory(options) => (options, None, None),
-    };
+    let (settings, options) = parse_subcommand::<ImportOptions>(matches)?;
+    let choices = options.moosefs.then(|| BTreeMap::from_iter(options.classes.clone()));
     if !rustix::process::geteuid().is_root() {
         return Err(CliError::Usage("import: only root can keep the owners of files; use sudo".to_owned()));
     }
-    let target = matches.subcommand().and_then(|(_, inner)| inner.get_raw("target")?.next());
+    let target = matches.get_raw("target").and_then(|mut values| values.next());
     let trees = Trees::new(&options.source, Path::new(target.unwrap_or_default()), &options.target)?;
-    if options.plan {
-        plan::print(settings, &trees, choices.as_ref(), exports.as_deref())
+    if options.consent.is_dry_run() {
+        plan::print(settings, &trees, choices.as_ref(), options.exports.as_deref())
     } else if options.verify {
         verify::run(&trees)
     } else {
+        if (options.overwrite || options.discard) && !options.consent.is_given() {
+            print_line(format_args!("{} loses all that the source does not have.", options.target))?;
+            confirm()?;
+        }
         import(settings, &trees, &options, choices)
     }
 }

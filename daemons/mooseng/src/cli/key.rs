@@ -1,4 +1,4 @@
-//! `mooseng key`: creates, lists, rotates and destroys the keys that encrypt file data.
+//! `mooseng security key`: creates, lists, rotates and destroys the keys that encrypt file data.
 
 use super::client::{parse_subcommand, run_client, with_subcommands};
 use super::consent::Consent;
@@ -22,7 +22,7 @@ enum KeyCommand {
     /// Create a key
     ///
     /// The key `default` encrypts the data of all classes that name no other key, also those that exist already. Any
-    /// other key serves the classes that name it with `mooseng class define --key`.
+    /// other key serves the classes that name it with `mooseng class create --key`.
     Create {
         /// Its name
         name: KeyName,
@@ -47,7 +47,7 @@ enum KeyCommand {
     Destroy {
         /// The key
         name: KeyName,
-        /// The version that `mooseng key ls` shows [default: all]
+        /// The version that `mooseng security key ls` shows [default: all]
         #[arg(value_name = "VERSION")]
         number: Option<u32>,
         /// Destroy it although data need it; they become unreadable
@@ -73,14 +73,14 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             KeyCommand::Rotate { name, rewrite } => {
                 let version = client.rotate(&name, rewrite).await?;
                 let old = if rewrite {
-                    "`mooseng key ls` shows how the others follow. Then take a backup: one that is not held cannot read them"
+                    "`mooseng security key ls` shows how the others follow. Then take a backup: one that is not held cannot read them"
                 } else {
                     "the others keep theirs"
                 };
                 print_line(format_args!("new data get version {version} of {name}; {old}"))
             }
             KeyCommand::Destroy { name, number, erase, consent } => {
-                destroy(client, &name, number, erase.then_some(consent)).await
+                destroy(client, &name, number, erase, consent).await
             }
         }
     })
@@ -88,7 +88,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 
 async fn create(client: &mut KeyClient, name: &KeyName) -> Result<(), CliError> {
     if client.list().await?.versions_of(name).next().is_some() {
-        let line = format!("name: the key {name} exists; `mooseng key rotate {name}` starts a new version");
+        let line =
+            format!("name: the key {name} exists; `mooseng security key rotate {name}` starts a new version");
         return Err(CliError::Other(line));
     }
     let version = client.create(name).await?;
@@ -97,7 +98,7 @@ async fn create(client: &mut KeyClient, name: &KeyName) -> Result<(), CliError> 
     }
     let effect = match name.as_str() {
         KeyName::DEFAULT => "it encrypts new data, and the existing ones in the background".to_owned(),
-        _ => format!("use it with `mooseng class define CLASS STAGE --key {name}`"),
+        _ => format!("use it with `mooseng class create CLASS STAGE --key {name}`"),
     };
     print_line(format_args!("created version {version} of {name}; {effect}"))?;
     print_line("keep a copy of master.key: without it, encrypted data cannot be read")
@@ -108,21 +109,22 @@ async fn destroy(
     client: &mut KeyClient,
     name: &KeyName,
     number: Option<u32>,
-    erasure: Option<Consent>,
+    erase: bool,
+    consent: Consent,
 ) -> Result<(), CliError> {
     let report = client.list().await?;
     let is_chosen = |status: &&KeyVersionStatus| number.is_none_or(|number| number == status.version);
     let chosen = Vec::from_iter(report.versions_of(name).filter(is_chosen));
     if chosen.is_empty() {
         return Err(CliError::Other(match number {
-            Some(number) => format!("version: {name} has no version {number}; see `mooseng key ls`"),
+            Some(number) => format!("version: {name} has no version {number}; see `mooseng security key ls`"),
             None => unknown_key(name).message,
         }));
     }
     let subject =
         number.map_or(format!("all versions of {name}"), |number| format!("version {number} of {name}"));
     let is_active = chosen.iter().any(|status| status.active);
-    if let Some(consent) = erasure {
+    if erase {
         consent.ask(&erasure_effect(&subject, &chosen, report.complete)).await?;
         if is_active {
             let version = client.rotate(name, false).await?;
@@ -132,20 +134,22 @@ async fn destroy(
         }
     } else if is_active && number.is_none() {
         let line = format!(
-            "name: new data still get {name}; name one of its earlier versions from `mooseng key ls`"
+            "name: new data still get {name}; name one of its earlier versions from `mooseng security key ls`"
         );
         return Err(CliError::Other(line));
+    } else {
+        consent.ask(&format!("This destroys {subject} for good, unless data still need it.")).await?;
     }
     let versions = Vec::from_iter(chosen.iter().filter_map(|status| KeyVersion::from_raw(status.version)));
-    client.destroy(&versions, erasure.is_some()).await?;
+    client.destroy(&versions, erase).await?;
     let numbers = Vec::from_iter(versions.iter().map(KeyVersion::to_string)).join(", ");
     print_line(format_args!("destroyed {} of {name}: {numbers}", count(versions.len() as u64, "version")))?;
-    if erasure.is_some() {
+    if erase {
         print_line(
             "remove the erased files and their snapshots, to free their disk space and metadata memory",
         )?;
     }
-    print_line("earlier backups and logs keep a sealed copy, until `mooseng ca rotate --forget`")
+    print_line("earlier backups and logs keep a sealed copy, until `mooseng security ca rotate --forget`")
 }
 
 fn erasure_effect(subject: &str, chosen: &[&KeyVersionStatus], is_complete: bool) -> String {

@@ -1,39 +1,22 @@
-//! `mooseng man`: writes man pages, generated from the command line's definition.
+//! `mooseng help --man`: writes man pages, generated from the command line's definition.
 
 use super::SECTIONS;
-use super::failure::CliError;
+
 use super::mount::fstab;
-use clap::{Arg, ArgMatches, Command, ValueHint, value_parser};
+use clap::Command;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 const SETTINGS: &str = "Most flags are settings, which can also come from an environment variable or from the TOML \
-                        file of --config, in this order of precedence. For example, --lost-after of mooseng meta is \
+                        file of --config, in this order of precedence. For example, --lost-after of mooseng server meta is \
                         also MOOSENG_META_LOST_AFTER, and the key lost-after under [meta]. The sections and their \
                         keys are:";
 
-pub(super) fn command() -> Command {
-    let directory = Arg::new("directory")
-        .value_name("DIRECTORY")
-        .required(true)
-        .value_parser(value_parser!(PathBuf))
-        .value_hint(ValueHint::DirPath)
-        .help("Where to create man1/ and man8/, like /usr/local/share/man");
-    Command::new("man").about("Write the man pages to a directory").arg(directory)
-}
-
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let directory: &PathBuf = matches.get_one("directory").expect("a required argument");
-    write_all(directory).map_err(|error| {
-        CliError::Other(format!("{}: {error}; specify a writable directory", directory.display()))
-    })
-}
-
-fn write_all(directory: &Path) -> io::Result<()> {
-    let mut program = super::command().disable_help_subcommand(true);
+pub(super) fn write_all(directory: &Path) -> io::Result<()> {
+    let mut program = super::command();
     // Gives each subcommand its full name and the flags that it inherits.
     program.build();
     let mut sections = Roff::new();

@@ -1,5 +1,5 @@
 //! The file `master.key`: one key per line, the newest first. A backup needs the one of its time, so only
-//! `ca rotate --forget` removes any.
+//! `security ca rotate --forget` removes any.
 
 use super::credential;
 use super::failure::CliError;

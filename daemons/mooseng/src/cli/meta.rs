@@ -1,4 +1,4 @@
-//! `mooseng meta` runs a metadata server.
+//! `mooseng server meta` runs a metadata server.
 
 mod buckets;
 mod changes;

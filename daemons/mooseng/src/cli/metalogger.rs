@@ -1,4 +1,4 @@
-//! `mooseng metalogger`: archives the logs of a cluster, and serves their events.
+//! `mooseng server metalogger`: archives the logs of a cluster, and serves their events.
 
 use super::credential::{self, CREDENTIAL, METADATA};
 use super::data_directory::has_store;
@@ -74,7 +74,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         reloader.start(&env);
         credential::adopt_and_follow(&env, &path)?;
         let Some(own) = env.net().identity().filter(|own| own.principal.role() == Role::Metalogger) else {
-            let problem = "is not a metalogger's; get one with `mooseng credential token metalogger/NAME`";
+            let problem = "is not a metalogger's; get one with `mooseng token create metalogger/NAME`";
             return Err(CredentialError::new(&path, problem).into());
         };
         credentials::protect(&path);

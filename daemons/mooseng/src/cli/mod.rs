@@ -1,5 +1,5 @@
 //! The command line. Each subcommand reads its settings, runs and prints its result. An error is one line on
-//! standard error. Exit codes: 0 success, 1 failure, 2 usage error. [`status`] and [`fsck`] have their own.
+//! standard error. [`failure`] has the exit codes.
 
 #![warn(clippy::print_stdout, reason = "panics on a closed pipe: use `output::print_line`")]
 #![allow(clippy::disallowed_methods, reason = "the CLI uses real files, processes and environment variables")]
@@ -16,7 +16,7 @@ mod chunk;
 mod class;
 mod client;
 mod cluster;
-mod completion;
+
 mod conflict;
 mod consent;
 mod console;
@@ -31,6 +31,7 @@ mod file;
 mod fsck;
 mod gateway;
 mod group;
+mod help;
 mod host;
 mod import;
 mod key;
@@ -63,6 +64,7 @@ mod status;
 mod top;
 mod trace;
 mod trash;
+mod tree;
 mod up;
 mod upgrade;
 mod volume;
@@ -70,13 +72,14 @@ mod wan;
 mod watch;
 
 use crate::settings::{RoleSettings, Section, SettingsError};
+use clap::ArgMatches;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{ArgMatches, Command};
 use failure::CliError;
 use mooseng_fs::renewal;
 use mooseng_machine::stderr;
 use mount::{fstab, umount};
 use std::ffi::OsString;
+use tree::command;
 
 /// Every section that the configuration file may have.
 const SECTIONS: [&Section; 10] = [
@@ -92,69 +95,6 @@ const SECTIONS: [&Section; 10] = [
     &watch::SECTION,
 ];
 
-type Subcommand = (fn() -> Command, fn(&ArgMatches) -> Result<(), CliError>);
-
-const SUBCOMMANDS: &[Subcommand] = &[
-    (up::command, up::run),
-    (cluster::command, cluster::run),
-    (meta::command, meta::run),
-    (chunk::command, chunk::run),
-    (gateway::command, gateway::run),
-    (metalogger::command, metalogger::run),
-    (mount::command, mount::run),
-    (status::command, status::run),
-    (console::command, console::run),
-    (top::command, top::run),
-    (events::command, events::run),
-    (watch::command, watch::run),
-    (trace::command, trace::run),
-    (report::command, report::run),
-    (capacity::command, capacity::run),
-    (node::command, node::run),
-    (rebalance::command, rebalance::run),
-    (group::command, group::run),
-    (slot::command, slot::run),
-    (region::command, region::run),
-    (volume::command, volume::run),
-    (conflict::command, conflict::run),
-    (wan::command, wan::run),
-    (set::command, set::run),
-    (ns::command, ns::run),
-    (file::command, file::run),
-    (copy::clone::command, copy::clone::run),
-    (import::command, import::run),
-    (class::command, class::run),
-    (cache::command, cache::run),
-    (du::command, du::run),
-    (quota::command, quota::run),
-    (trash::command, trash::run),
-    (snapshot::command, snapshot::run),
-    (session::command, session::run),
-    (profile::command, profile::run),
-    (access::command, access::run),
-    (audit::command, audit::run),
-    (fsck::command, fsck::run),
-    (backup::command, backup::run),
-    (archive::command, archive::run),
-    (restore::command, restore::run),
-    (upgrade::command, upgrade::run),
-    (credential::command, credential::run),
-    (ca::command, ca::run),
-    (key::command, key::run),
-    (bench::command, bench::run),
-    (manual::command, manual::run),
-    (completion::command, completion::run),
-];
-
-fn command() -> Command {
-    Command::new("mooseng")
-        .about("A distributed POSIX file system")
-        .version(env!("CARGO_PKG_VERSION"))
-        .subcommand_required(true)
-        .arg_required_else_help(true)
-        .subcommands(SUBCOMMANDS.iter().map(|(command, _)| command()))
-}
-
 /// Runs a command line. The first argument is the program name. Returns the exit code.
 pub fn run(arguments: impl Iterator<Item = OsString>) -> u8 {
     process::tighten_umask();
@@ -165,16 +105,14 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> u8 {
     if fstab::is_helper_call(&arguments) {
         return fstab::run(arguments);
     }
-    let is_status = arguments.get(1).is_some_and(|name| name == status::NAME || name == fsck::NAME);
-    let exit = |code| if is_status && code != 0 { status::EXIT_UNKNOWN } else { code };
+    let is_check = failure::is_check(&arguments);
+    let is_mount = arguments.get(1).is_some_and(|word| word == "mount");
+    let exit = |code| if is_check && code != 0 { failure::EXIT_UNKNOWN } else { code };
     let matches = match command().try_get_matches_from(arguments) {
         Ok(matches) => matches,
         Err(error) => return exit(report_usage(&error)),
     };
-    let (name, matches) = matches.subcommand().expect("clap requires a subcommand");
-    let subcommand = SUBCOMMANDS.iter().find(|(command, _)| command().get_name() == name);
-    let (_, run) = subcommand.expect("clap accepts only known subcommands");
-    let result = run(matches);
+    let result = tree::run(&matches);
     mooseng_machine::flush_log();
     match result {
         Ok(()) => 0,
@@ -182,7 +120,12 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> u8 {
         Err(CliError::BrokenPipe) => exit(1),
         Err(failure) => {
             stderr::log_error(&failure);
-            exit(failure.exit_code())
+            match failure {
+                CliError::Found(_) => failure::EXIT_ERROR,
+                // As for mount(8), no outcome is unknown.
+                _ if is_mount && failure.is_unanswered() => 1,
+                _ => exit(failure.exit_code()),
+            }
         }
     }
 }
@@ -233,6 +176,13 @@ fn settings(section: &'static Section, matches: &ArgMatches) -> Result<RoleSetti
 }
 
 #[cfg(test)]
+#[path = "tests/mentions.rs"]
+mod mentions;
+#[cfg(test)]
+#[path = "tests/pinned.rs"]
+mod pinned;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
@@ -242,11 +192,11 @@ mod tests {
             (&["mooseng", "fly"][..], "unrecognized subcommand 'fly'; see --help"),
             (&["mooseng", "status", "--fast"], "unexpected argument '--fast' found; see --help"),
             (
-                &["mooseng", "ns", "mkdir"],
+                &["mooseng", "debug", "ns", "mkdir"],
                 "the following required arguments were not provided: <PATH>; see --help",
             ),
             (
-                &["mooseng", "ns", "ls", "a"],
+                &["mooseng", "debug", "ns", "ls", "a"],
                 "invalid value 'a' for '<PATH>': the path must start with `/`, or lie below a mount point of MooseNG; see --help",
             ),
         ] {
@@ -262,11 +212,16 @@ mod tests {
 
     #[test]
     fn one_flag_names_the_metadata_servers_everywhere() {
-        for line in ["chunk", "gateway", "console", "mount point", "status", "ns ls /"] {
+        for line in
+            ["server chunk", "server gateway", "server console", "mount point", "status", "debug ns ls /"]
+        {
             for flag in ["--metadata", "--meta"] {
                 let line = format!("mooseng {line} {flag} a:1");
                 let matches = command().try_get_matches_from(line.split(' ')).expect(&line);
-                assert_eq!(matches.subcommand().unwrap().1.get_one::<String>("metadata").unwrap(), "a:1");
+                let (_, leaf) = std::iter::successors(matches.subcommand(), |(_, inner)| inner.subcommand())
+                    .last()
+                    .unwrap();
+                assert_eq!(leaf.get_one::<String>("metadata").unwrap(), "a:1");
             }
         }
     }

@@ -50,6 +50,10 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Time limit for flushing dirty data after a stop signal, and after a soft mount is unmounted.
 const FLUSH_MAX: Duration = Duration::from_secs(30);
+/// How long the caller of a mount with `bg` waits.
+const FOREGROUND_MAX: Duration = Duration::from_secs(5);
+/// With `bg`, this replaces `timeo` until the mount serves.
+const BACKGROUND_MAX: Duration = Duration::from_secs(365 * 86_400);
 /// Time limit for ending the session.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
 
@@ -72,6 +76,12 @@ pub(super) static SECTION: Section = Section {
             SWITCH,
             Some("false"),
             "Fail after --timeo, which may lose unflushed writes; by default, wait until interrupted",
+        ),
+        key(
+            "bg",
+            SWITCH,
+            Some("false"),
+            "Keep trying if no server answers; a background mount then returns after 5 s",
         ),
         key(
             "abort-after",
@@ -196,11 +206,12 @@ fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<(), Cli
             tokio::spawn(http::serve(listener, env.clone(), role.clone(), Revoked::default()));
         }
         let stop = stop_signal()?.boxed().shared();
-        let Connected { mut mount, subtree, origin } =
-            match select(pin!(connect(&env, &request, role.clone())), stop.clone()).await {
-                Either::Left((connected, _)) => connected?,
-                Either::Right(((), _)) => return Ok(()),
-            };
+        let connecting = connect(&env, &request, role.clone());
+        let connecting = keep_trying(connecting, detached && request.keeps_trying, log_file.as_ref());
+        let Connected { mut mount, subtree, origin } = match select(pin!(connecting), stop.clone()).await {
+            Either::Left((connected, _)) => connected?,
+            Either::Right(((), _)) => return Ok(()),
+        };
         role.set_mount(mount.clone());
         tokio::spawn(silence::log_changes(env.clone(), request.config.session.silence.clone()));
         let mut fallback = None;
@@ -232,6 +243,25 @@ fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<(), Cli
     })
 }
 
+/// With `returns_early`, the command that waits for this process returns if the cluster does not answer soon.
+async fn keep_trying(
+    connecting: impl Future<Output = Result<Connected, CliError>>,
+    returns_early: bool,
+    log_file: Option<&LogFile>,
+) -> Result<Connected, CliError> {
+    let mut connecting = pin!(connecting);
+    if returns_early {
+        if let Ok(connected) = timeout(FOREGROUND_MAX, connecting.as_mut()).await {
+            return connected;
+        }
+        stderr::log("the cluster does not answer; the mount keeps trying in the background");
+        background::outlive_parent()?;
+        log_file.map_or_else(background::log_to_syslog, LogFile::redirect)?;
+        announce("waiting");
+    }
+    connecting.await
+}
+
 /// Waits for the unmount or for `stop`, and runs `meanwhile` until then.
 async fn until_ended(mounted: &Mounted, stop: impl Future<Output = ()>, meanwhile: Option<impl Future>) {
     let meanwhile = join(OptionFuture::from(meanwhile), std::future::pending::<()>());
@@ -252,9 +282,10 @@ struct Connected {
     origin: OriginSource,
 }
 
-/// Opens a session and finds the directory to mount. Gives up after `timeo`, on a hard mount too.
+/// Opens a session and finds the directory to mount. Without `bg`, even a hard mount gives up after `timeo`.
 async fn connect(env: &RealEnv, request: &MountRequest, role: Arc<MountRole>) -> Result<Connected, CliError> {
-    let MountRequest { members_file: path, directory, timeout: limit, .. } = request;
+    let MountRequest { members_file: path, directory, .. } = request;
+    let limit = if request.keeps_trying { &BACKGROUND_MAX } else { &request.timeout };
     let mut config = request.config.clone();
     let SessionConfig { servers, members, .. } = &mut config.session;
     let selected = credential::selected(&request.settings, &ROLES)?;

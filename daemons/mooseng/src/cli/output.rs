@@ -1,4 +1,4 @@
-//! Output of subcommands. If the reader closes the pipe, as in `mooseng ns ls / | head -1`, the subcommand
+//! Output of subcommands. If the reader closes the pipe, as in `mooseng debug ns ls / | head -1`, the subcommand
 //! exits silently.
 
 pub(super) use mooseng_admin::words::*;

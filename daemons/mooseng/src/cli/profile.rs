@@ -1,4 +1,4 @@
-//! `mooseng profile`: what a mount on this computer does, and why it is slow. It needs no console and no server.
+//! `mooseng debug profile`: what a mount on this computer does, and why it is slow. It needs no console and no server.
 
 pub(super) mod socket;
 
@@ -32,7 +32,7 @@ const TABLES: [(Family, &str, &str); 3] = [
 pub(super) fn command() -> Command {
     let point =
         Arg::new("point").value_name("MOUNTPOINT").required(true).value_parser(value_parser!(PathBuf));
-    let time = Arg::new("for").long("for").value_name("TIME").default_value("10s");
+    let time = Arg::new("for").long("duration").value_name("TIME").default_value("10s");
     Command::new("profile")
         .about("Measure the operations of a local mount, and explain the slowest")
         .after_help("Requests that the kernel answers from its caches never reach the mount.")

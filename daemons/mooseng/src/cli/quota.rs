@@ -39,7 +39,7 @@ enum QuotaCommand {
         json: bool,
     },
     /// Show the limits of a directory, user or group, and its use
-    Get {
+    Show {
         #[command(flatten)]
         subject: SubjectOptions,
         /// Print JSON
@@ -153,7 +153,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 async fn execute(namespace: &Namespace, subcommand: QuotaCommand) -> Result<(), CliError> {
     let (subject, change, json) = match subcommand {
         QuotaCommand::Set { subject, change, json } => (subject, Some(change), json),
-        QuotaCommand::Get { subject, json } => (subject, None, json),
+        QuotaCommand::Show { subject, json } => (subject, None, json),
         QuotaCommand::Rm { subject } => {
             return subject.find(namespace).await?.set(namespace, QuotaLimits::default()).await;
         }

@@ -1,4 +1,4 @@
-//! `mooseng rebalance`: moves parts from full chunk servers to emptier ones.
+//! `mooseng disk rebalance`: moves parts from full chunk servers to emptier ones.
 
 use super::client::{parse_subcommand, run_client, with_subcommands};
 use super::failure::CliError;
@@ -23,7 +23,7 @@ enum RebalanceCommand {
     /// Stop the rebalance. Parts that have moved stay where they are
     Stop,
     /// Show the progress, and how full each server is
-    Status {
+    Show {
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -46,11 +46,12 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     run_client(settings, async |env, settings| {
         let mut leader = Leader::new(&env, settings);
         let (threshold_percent, done) = match subcommand {
-            RebalanceCommand::Start { threshold } => {
-                (Some(threshold), "the rebalance has started; `mooseng rebalance status` shows its progress")
-            }
+            RebalanceCommand::Start { threshold } => (
+                Some(threshold),
+                "the rebalance has started; `mooseng disk rebalance show` shows its progress",
+            ),
             RebalanceCommand::Stop => (None, "no rebalance is running any more"),
-            RebalanceCommand::Status { json } => return show(&report(&mut leader).await?, json),
+            RebalanceCommand::Show { json } => return show(&report(&mut leader).await?, json),
         };
         let request = SetRebalanceRequest { threshold_percent };
         leader.call(async |admin, deadline| admin.set_rebalance(&request, deadline).await).await?;

@@ -15,7 +15,8 @@ const TOKEN_BYTES_MAX: u64 = 64 << 10;
 
 impl From<LeaderError> for CliError {
     fn from(error: LeaderError) -> Self {
-        Self::Other(escaped(&error.to_string()))
+        let line = escaped(&error.to_string());
+        if matches!(error, LeaderError::TimedOut { .. }) { Self::Unanswered(line) } else { Self::Other(line) }
     }
 }
 

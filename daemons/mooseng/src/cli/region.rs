@@ -9,7 +9,7 @@ use super::federation::{
 use super::node::hosts::parse_lifetime;
 use super::output::{escaped, human_duration, human_size, long_duration, or_dash, table};
 use super::redeem::{TOKEN_HELP, read_token};
-use clap::{ArgMatches, Command, Subcommand};
+use clap::{ArgMatches, Args, Command, Subcommand};
 use mooseng_admin::regions::Regions;
 use mooseng_core::identity::Fingerprint;
 use mooseng_net::hosts::{command_with_token, from_hex, to_hex};
@@ -29,12 +29,7 @@ enum RegionCommand {
 enum RegionChange {
     /// Begin a federation, with this cluster as its first region
     Init { name: String },
-    /// Create a token with which one other cluster can join
-    Token {
-        /// For how long the token is valid
-        #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_lifetime)]
-        lifetime: Duration,
-    },
+
     /// Join a federation
     Join {
         /// The name of this region
@@ -52,12 +47,12 @@ enum RegionChange {
     /// Accept the CA that another region got while this one was away
     Trust {
         name: String,
-        /// As `mooseng ca status` prints it there
+        /// As `mooseng security ca show` prints it there
         #[arg(value_parser = parse_fingerprint)]
         fingerprint: Fingerprint,
     },
     /// End this region's trust in another, and remove it from the volumes that both share
-    Remove {
+    Rm {
         name: String,
         #[command(flatten)]
         consent: Consent,
@@ -70,6 +65,28 @@ enum RegionChange {
         #[command(flatten)]
         consent: Consent,
     },
+}
+
+/// Print the command with which one other cluster joins this federation
+#[derive(Args)]
+pub(super) struct TokenOptions {
+    /// For how long the token is valid
+    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_lifetime)]
+    lifetime: Duration,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) fn create_token(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, TokenOptions { lifetime, json }) = parse_subcommand(matches)?;
+    with_region(settings, async |own| {
+        let token = own.operator.token(lifetime).await.map_err(failed)?;
+        let time = long_duration(lifetime.as_millis() as u64);
+        let command = command_with_token(&token, "region join NAME -");
+        Printout::new(format!("in the other cluster, within {time}: {command}"), json!({ "token": token }))
+            .print(json)
+    })
 }
 
 fn parse_fingerprint(text: &str) -> Result<Fingerprint, &'static str> {
@@ -97,16 +114,11 @@ async fn execute(own: &RegionSession<'_>, change: RegionChange) -> Result<Printo
         RegionChange::Init { name } => {
             own.operator.init(&name).await.map_err(failed)?;
             (
-                format!("this cluster is region {name}; `mooseng region token` invites another"),
+                format!("this cluster is region {name}; `mooseng token create region` invites another"),
                 json!({ "region": name }),
             )
         }
-        RegionChange::Token { lifetime } => {
-            let token = own.operator.token(lifetime).await.map_err(failed)?;
-            let time = long_duration(lifetime.as_millis() as u64);
-            let command = command_with_token(&token, "region join NAME -");
-            (format!("in the other cluster, within {time}: {command}"), json!({ "token": token }))
-        }
+
         RegionChange::Join { name, token } => {
             own.operator.join(&name, &read_token(&token)?).await.map_err(failed)?;
             (format!("this cluster has joined as region {name}"), json!({ "region": name }))
@@ -126,7 +138,7 @@ async fn execute(own: &RegionSession<'_>, change: RegionChange) -> Result<Printo
             own.order(Order::Trust { region: own.find_region(&name).await?, authority: fingerprint }).await?;
             (format!("{name} is trusted with the CA {text}"), json!({ "region": name, "fingerprint": text }))
         }
-        RegionChange::Remove { name, consent } => {
+        RegionChange::Rm { name, consent } => {
             consent
                 .ask(&format!("This removes {name} for good. The changes that it has not sent never arrive."))
                 .await?;

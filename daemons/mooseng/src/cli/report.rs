@@ -1,4 +1,4 @@
-//! `mooseng report`: writes one archive for a bug report. It takes what it can get, and lists what is missing.
+//! `mooseng debug report`: writes one archive for a bug report. It takes what it can get, and lists what is missing.
 
 pub(super) mod cluster;
 mod hosts;
@@ -44,7 +44,7 @@ struct Report {
 
 pub(super) fn command() -> Command {
     let about = "Write an archive for a bug report: versions, settings, status, events, metrics and logs";
-    client::SECTION.flags(ReportOptions::augment_args(Command::new("report").about(about)))
+    client::flags(ReportOptions::augment_args(Command::new("report").about(about)))
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {

@@ -61,7 +61,7 @@ fn request(restart: &Restart, program: &Path) {
     let levels = installed_levels(program);
     restart.request(levels.as_ref().ok().copied());
     match levels {
-        Ok(_) => stderr::log("waiting for permission to restart; see `mooseng upgrade status`"),
+        Ok(_) => stderr::log("waiting for permission to restart; see `mooseng cluster upgrade show`"),
         Err(why) => stderr::log(format_args!("not restarting: {}: {why}", program.display())),
     }
 }

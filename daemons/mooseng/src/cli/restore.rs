@@ -1,4 +1,4 @@
-//! `mooseng restore`: starts new metadata groups from a backup or an archive, in an empty data directory.
+//! `mooseng cluster restore`: starts new metadata groups from a backup or an archive, in an empty data directory.
 
 mod archived;
 mod credentials;
@@ -21,7 +21,7 @@ use std::path::PathBuf;
 
 const ADMIT_AGAIN: &str = "\
 if the CA was rotated after the backup, admit every host again once this server runs, also this
-one for its chunk servers: `mooseng node token --for NODE`, and there the printed command with `--keep-data`";
+one for its chunk servers: `mooseng token create host --for HOST`, and there the printed command with `--keep-data`";
 
 pub(super) fn command() -> Command {
     let command = Command::new("restore")

@@ -1,4 +1,4 @@
-//! `mooseng session`: lists the clients of a cluster, shows what they hold, and evicts them.
+//! `mooseng cluster session`: lists the clients of a cluster, shows what they hold, and evicts them.
 
 use super::client::{parse_subcommand, run_client, with_subcommands};
 use super::consent::Consent;
@@ -26,7 +26,7 @@ enum SessionCommand {
     },
     /// Show what a session has open, locked or delegated, what it waits for, and who waits for its files
     Show {
-        /// The number that `session ls` shows
+        /// The number that `cluster session ls` shows
         #[arg(value_parser = value_parser!(u64).range(1..))]
         session: u64,
         /// Print JSON
@@ -35,7 +35,7 @@ enum SessionCommand {
     },
     /// End a session as soon as its leases have expired, and release its locks and open files
     Evict {
-        /// The number that `session ls` shows
+        /// The number that `cluster session ls` shows
         #[arg(value_parser = value_parser!(u64).range(1..))]
         session: u64,
         #[command(flatten)]
@@ -65,7 +65,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     })
 }
 
-/// Describes this process for `session ls`.
+/// Describes this process for `cluster session ls`.
 pub(super) fn client_info(program: &str, mount_point: Option<&Path>) -> ClientInfo {
     ClientInfo {
         levels: Some(super::upgrade::own_levels().into()),
@@ -104,19 +104,22 @@ async fn show(leader: &mut Leader, session: u64, json: bool) -> Result<(), CliEr
 
 /// Repeats the request until the session is gone, because a new leader does not know of it.
 async fn evict(leader: &mut Leader, session: u64, consent: Consent) -> Result<(), CliError> {
-    if consent.is_interactive()
+    if consent.has_audience()
         && let Some(status) = list(leader).await?.into_iter().find(|status| status.session == session)
     {
         lines(&[status]).iter().try_for_each(print_line)?;
         consent.ask("This client loses its locks, and may lose writes that it has not synced.").await?;
     }
+    consent.announce("There is no such session.")?;
     let (request, mut existed) = (EvictSessionRequest { session }, false);
     while leader.call(async |admin, deadline| admin.evict_session(&request, deadline).await).await?.exists {
         existed = true;
         tokio::time::sleep(EVICT_PAUSE).await;
     }
     if !existed {
-        return Err(CliError::Other(format!("session {session} does not exist; see `mooseng session ls`")));
+        return Err(CliError::Other(format!(
+            "session {session} does not exist; see `mooseng cluster session ls`"
+        )));
     }
     print_line(format_args!("session {session} has ended; a client that still runs opens a new one"))
 }

@@ -1,18 +1,18 @@
-//! `mooseng set`: lists, changes and resets the cluster-wide settings.
+//! `mooseng config`: lists, changes and resets the cluster-wide settings.
 
 use super::client::{self, ClientSettings, run_client};
 use super::failure::CliError;
 use super::leader::Leader;
 use super::output::{escaped, human_size, print_line, table};
 use crate::settings::{ByteSize, FromText, Percent};
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{ArgMatches, Args};
 use mooseng_core::label::Label;
 use mooseng_core::schedule::PointSchedule;
 use mooseng_core::setting::{BACKUPS_HELD, Setting};
 use mooseng_net::proto::admin::{ClusterSetting, ListSettingsRequest, SetSettingRequest};
 use serde_json::Value;
 
-/// The value that resets a setting.
+/// Stands for the value of a setting that is not set.
 const DEFAULT: &str = "default";
 const SETTINGS_HELP: &str = "\
 Settings:
@@ -24,24 +24,64 @@ Settings:
   workers.label    Only hosts with a disk of this label compact and rewrite files, and so see their data
   points.keep      Which restore points of the metaloggers the cluster keeps the data of, such as 10m=6,1h=24, or `off`";
 
-pub(super) fn command() -> Command {
-    let value = Arg::new("value").value_name("VALUE");
-    let command = Command::new("set")
-        .about("List, change or reset the settings of the whole cluster")
-        .after_help(SETTINGS_HELP)
-        .arg(Arg::new("name").value_name("NAME").help("A setting; without it, all are listed"))
-        .arg(
-            value.help("Such as 200MiB/s or 25%, or `default` to reset it; without it, the setting is shown"),
-        )
-        .arg(Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print JSON"));
-    client::SECTION.flags(command)
+/// List the settings, or show one
+#[derive(Args)]
+#[command(after_help = SETTINGS_HELP)]
+pub(super) struct ConfigLs {
+    /// A setting; without it, all are listed
+    name: Option<String>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let text = |name: &str| matches.get_one::<String>(name);
-    let setting = text("name").map(|name| Setting::named(name)).transpose().map_err(CliError::Other)?;
-    let change = setting.zip(text("value")).map(|(setting, text)| parse(setting, text));
-    let change = change.transpose().map_err(CliError::Other)?;
+/// Change a setting
+#[derive(Args)]
+#[command(after_help = SETTINGS_HELP)]
+pub(super) struct ConfigSet {
+    /// The setting
+    name: String,
+    /// Such as 200MiB/s or 25%
+    value: String,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Give a setting its default again
+#[derive(Args)]
+pub(super) struct ConfigReset {
+    /// The setting
+    name: String,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) fn list(matches: &ArgMatches) -> Result<(), CliError> {
+    let ConfigLs { name, json } = client::parse(matches)?;
+    let setting = name.as_deref().map(Setting::named).transpose().map_err(CliError::Other)?;
+    run(matches, setting, None, json)
+}
+
+pub(super) fn set(matches: &ArgMatches) -> Result<(), CliError> {
+    let ConfigSet { name, value, json } = client::parse(matches)?;
+    let setting = Setting::named(&name).map_err(CliError::Other)?;
+    run(matches, Some(setting), Some(parse(setting, &value).map_err(CliError::Other)?), json)
+}
+
+pub(super) fn reset(matches: &ArgMatches) -> Result<(), CliError> {
+    let ConfigReset { name, json } = client::parse(matches)?;
+    let setting = Setting::named(&name).map_err(CliError::Other)?;
+    run(matches, Some(setting), Some(ClusterSetting { name, value: None }), json)
+}
+
+fn run(
+    matches: &ArgMatches,
+    setting: Option<Setting>,
+    change: Option<ClusterSetting>,
+    is_json: bool,
+) -> Result<(), CliError> {
     run_client(ClientSettings::read(matches)?, async |env, settings| {
         let mut leader = Leader::new(&env, settings);
         if change.is_some() {
@@ -52,7 +92,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             leader.call(async |admin, deadline| admin.list_settings(&ListSettingsRequest {}, deadline).await);
         let mut list = list.await?.settings;
         list.retain(|entry| setting.is_none_or(|setting| setting.name() == entry.name));
-        if matches.get_flag("json") {
+        if is_json {
             let entries = list.into_iter().map(|entry| (entry.name.clone(), json_value(&entry)));
             return print_line(format_args!("{:#}", Value::Object(entries.collect())));
         }
@@ -63,7 +103,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 fn parse(setting: Setting, text: &str) -> Result<ClusterSetting, String> {
     let name = setting.name().to_owned();
     if text == DEFAULT {
-        return Ok(ClusterSetting { name, value: None });
+        return Err(format!("{name}: `{DEFAULT}` is no value; run `mooseng config reset {name}`"));
     }
     if setting == Setting::WorkersLabel {
         let label = text.parse::<Label>().map_err(|error| format!("{name}: {error}"))?;
@@ -81,9 +121,8 @@ fn parse(setting: Setting, text: &str) -> Result<ClusterSetting, String> {
         let rate = ByteSize::from_text(text.strip_suffix("/s").unwrap_or(text));
         (rate.map(|ByteSize(bytes)| bytes), "a rate such as 200MiB/s")
     };
-    let value = value.map_err(|why| {
-        format!("{name}: `{}` {}; write {example}, or `{DEFAULT}`", escaped(text), escaped(&why))
-    })?;
+    let value =
+        value.map_err(|why| format!("{name}: `{}` {}; write {example}", escaped(text), escaped(&why)))?;
     setting.check(value)?;
     Ok(ClusterSetting { name, value: Some(value) })
 }

@@ -1,4 +1,4 @@
-//! `mooseng slot`: the 4,096 slots into which the inodes are divided, and the groups that own them.
+//! `mooseng cluster slot`: the 4,096 slots into which the inodes are divided, and the groups that own them.
 
 pub(crate) mod moving;
 

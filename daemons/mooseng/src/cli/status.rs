@@ -18,22 +18,18 @@ use mooseng_machine::calendar::utc;
 use std::io::IsTerminal;
 use std::time::Duration;
 
-pub(super) const NAME: &str = "status";
-/// The exit code if the command itself fails, as on a usage error. Lower codes describe the cluster.
-pub(super) const EXIT_UNKNOWN: u8 = 3;
-
 const WATCH_PAUSE: Duration = Duration::from_secs(2);
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
 pub(super) fn command() -> Command {
     let flag = |name: &'static str, help| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
-    let command = Command::new(NAME)
+    let command = Command::new("status")
         .about("Show whether the cluster is healthy, and what to do if it is not")
         .after_help("Exit codes: 0 HEALTHY, 1 WARNING, 2 ERROR, 3 the command itself failed")
         .arg(flag("verbose", "Also list every server").short('v'))
         .arg(flag("watch", "Repeat every two seconds, until Ctrl-C"))
         .arg(flag("json", "Print JSON; with --watch, one line each time"));
-    client::SECTION.flags(command)
+    client::flags(command)
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {

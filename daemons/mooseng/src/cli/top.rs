@@ -1,4 +1,4 @@
-//! `mooseng top`: the busiest clients and servers, live.
+//! `mooseng cluster top`: the busiest clients and servers, live.
 
 use super::client::{self, parse_subcommand, run_client};
 use super::console::Consoles;
@@ -38,7 +38,7 @@ struct TopOptions {
 
 pub(super) fn command() -> Command {
     let command = Command::new("top").about("Watch the busiest clients and servers; q ends it");
-    client::SECTION.flags(TopOptions::augment_args(command))
+    client::flags(TopOptions::augment_args(command))
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {

@@ -1,11 +1,11 @@
-//! `mooseng trace slow`: the slowest calls, and what they waited for.
+//! `mooseng debug trace`: the slowest calls, and what they waited for.
 
-use super::client::{ClientSettings, parse_subcommand, run_client, with_subcommands};
+use super::client::{ClientSettings, parse_subcommand, run_client};
 use super::console::{Consoles, parse_time, seconds_ago};
 use super::failure::CliError;
 use super::leader::Leader;
 use super::output::{long_duration, or_dash, path_text, print_line, table};
-use clap::{ArgMatches, Command, Subcommand, value_parser};
+use clap::{ArgMatches, Args, value_parser};
 use mooseng_admin::paths::{Links, paths_of};
 use mooseng_console::{Question, Trace, TraceFilter};
 use mooseng_core::env::Net;
@@ -15,30 +15,24 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-#[derive(Subcommand)]
-enum TraceCommand {
-    /// List the slowest calls, each with the servers and stages that took its time
-    Slow {
-        /// How far to look back; at most 7d
-        #[arg(long, value_name = "TIME", default_value = "15m", value_parser = parse_time)]
-        since: Duration,
-        /// Show only this operation, such as fsync
-        #[arg(long)]
-        operation: Option<String>,
-        /// Show the calls of servers instead of mounts: meta, chunk, or one such as chunk/104
-        #[arg(long)]
-        source: Option<String>,
-        /// How many calls to show
-        #[arg(long, value_name = "NUMBER", default_value_t = 20, value_parser = value_parser!(u8).range(1..=100))]
-        limit: u8,
-        /// Print JSON, with all stages
-        #[arg(long)]
-        json: bool,
-    },
-}
-
-pub(super) fn command() -> Command {
-    with_subcommands::<TraceCommand>("trace", "Find out why calls were slow")
+/// List the slowest calls, each with the servers and stages that took its time
+#[derive(Args)]
+pub(super) struct TraceOptions {
+    /// How far to look back; at most 7d
+    #[arg(long, value_name = "TIME", default_value = "15m", value_parser = parse_time)]
+    since: Duration,
+    /// Show only this operation, such as fsync
+    #[arg(long)]
+    operation: Option<String>,
+    /// Show the calls of servers instead of mounts: meta, chunk, or one such as chunk/104
+    #[arg(long)]
+    source: Option<String>,
+    /// How many calls to show
+    #[arg(long, value_name = "NUMBER", default_value_t = 20, value_parser = value_parser!(u8).range(1..=100))]
+    limit: u8,
+    /// Print JSON, with all stages
+    #[arg(long)]
+    json: bool,
 }
 
 /// Empty for a reader, and without a quorum.
@@ -55,7 +49,7 @@ async fn paths(env: &RealEnv, settings: ClientSettings, traces: &[Trace]) -> BTr
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let (settings, TraceCommand::Slow { since, operation, source, limit, json }) = parse_subcommand(matches)?;
+    let (settings, TraceOptions { since, operation, source, limit, json }) = parse_subcommand(matches)?;
     run_client(settings, async |env, settings| {
         let filter = TraceFilter {
             from: Some(seconds_ago(&env, since)),

@@ -17,7 +17,7 @@ enum TrashCommand {
     /// List the names in the trash of a directory
     Ls(listing::TrashListing),
     /// Show how long a directory keeps removed files
-    Get(retention::RetentionQuery),
+    Show(retention::RetentionQuery),
     /// Set how long a directory and its new subdirectories keep removed files
     ///
     /// Files that are in the trash already keep their time of expiry.
@@ -34,7 +34,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     match TrashCommand::from_arg_matches(matches).map_err(|error| CliError::Other(error.to_string()))? {
         TrashCommand::Restore(options) => options.run(),
         TrashCommand::Ls(options) => options.run(matches),
-        TrashCommand::Get(options) => options.run(matches),
+        TrashCommand::Show(options) => options.run(matches),
         TrashCommand::Set(options) => options.run(matches),
         TrashCommand::Purge(options) => options.run(matches),
     }

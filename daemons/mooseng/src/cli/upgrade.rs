@@ -1,4 +1,4 @@
-//! `mooseng upgrade`: shows which builds run, and raises the cluster's format level.
+//! `mooseng cluster upgrade`: shows which builds run, and raises the cluster's format level.
 
 mod status;
 
@@ -13,44 +13,37 @@ use mooseng_core::level::{Level, LevelRange};
 use mooseng_net::proto::upgrade::{FinishUpgradeRequest, UpgradeClient, UpgradeStatusRequest};
 use std::path::Path;
 use std::process::Stdio;
+use std::sync::LazyLock;
 
-const NAME: &str = "upgrade";
-const LEVELS: &str = "levels";
+/// Begins a line of `--version`. It must never change.
+const LEVELS: &str = "format levels ";
 
 #[derive(Subcommand)]
 enum UpgradeCommand {
     /// Show the build of each server, and which servers wait to restart
-    Status {
+    Show {
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
     /// Let the servers write the formats of their build; older builds cannot run afterwards
     Finish(Consent),
-    /// Print the oldest and the newest format level that this program supports
-    Levels,
 }
 
 pub(super) fn command() -> Command {
-    with_subcommands::<UpgradeCommand>(NAME, "Follow and finish an upgrade of the servers")
+    with_subcommands::<UpgradeCommand>("upgrade", "Follow and finish an upgrade of the servers")
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    // Servers of other builds call this, without the settings of a client. The output must never change.
-    if matches.subcommand_name() == Some(LEVELS) {
-        let LevelRange { oldest, newest } = own_levels();
-        return print_line(format_args!("{oldest} {newest}"));
-    }
     let (settings, subcommand) = parse_subcommand(matches)?;
     run_client(settings, async |env, settings| {
         let mut leader = Leader::new(&env, settings);
         match subcommand {
-            UpgradeCommand::Status { json } => show(&mut leader, json).await,
+            UpgradeCommand::Show { json } => show(&mut leader, json).await,
             UpgradeCommand::Finish(consent) => {
                 consent.ask("The servers will write the formats of their build. No older build can run afterwards.").await?;
                 finish(&mut leader).await
             }
-            UpgradeCommand::Levels => Ok(()),
         }
     })
 }
@@ -85,7 +78,10 @@ async fn finish(leader: &mut Leader) -> Result<(), CliError> {
         })
         .await?;
     if !reply.refusal.is_empty() {
-        return Err(CliError::Other(format!("{}; see `mooseng upgrade status`", escaped(&reply.refusal))));
+        return Err(CliError::Other(format!(
+            "{}; see `mooseng cluster upgrade show`",
+            escaped(&reply.refusal)
+        )));
     }
     let formats = format!("the formats of {} (level {})", escaped(&reply.build), reply.level);
     print_line(match reply.raised {
@@ -103,17 +99,24 @@ pub(super) fn own_levels() -> LevelRange {
     LevelRange::up_to(if has_test_level { Level::TEST } else { Level::NEWEST })
 }
 
+/// The output of `--version` after the program's name. Servers of other builds read its second line.
+pub(super) fn version() -> &'static str {
+    static VERSION: LazyLock<String> = LazyLock::new(|| {
+        let LevelRange { oldest, newest } = own_levels();
+        format!("{}\n{LEVELS}{oldest} to {newest}", env!("CARGO_PKG_VERSION"))
+    });
+    &VERSION
+}
+
 /// Asks another build for its levels. That also shows that it can run here.
 pub(super) fn installed_levels(program: &Path) -> Result<LevelRange, String> {
-    let output = std::process::Command::new(program).args([NAME, LEVELS]).stdin(Stdio::null()).output();
+    let output = std::process::Command::new(program).arg("--version").stdin(Stdio::null()).output();
     let output = output.map_err(|error| format!("{error}; install MooseNG there"))?;
     let text = String::from_utf8_lossy(&output.stdout);
-    let mut levels = text.split_whitespace().map(|word| word.parse().ok().and_then(Level::new));
+    let numbers = text.lines().find_map(|line| line.strip_prefix(LEVELS)).unwrap_or_default();
+    let mut levels = numbers.split(" to ").map(|word| word.parse().ok().and_then(Level::new));
     match (levels.next().flatten(), levels.next().flatten()) {
         (Some(oldest), Some(newest)) if output.status.success() => Ok(LevelRange { oldest, newest }),
-        _ => {
-            Err("it does not report its format levels; install a version that has `mooseng upgrade`"
-                .to_owned())
-        }
+        _ => Err("it does not report its format levels; install version 0.1 or later".to_owned()),
     }
 }

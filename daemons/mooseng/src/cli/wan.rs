@@ -1,4 +1,4 @@
-//! `mooseng wan`: cuts and slows the links of `mooseng up --regions`, and kills its regions.
+//! `mooseng debug wan`: cuts and slows the links of `mooseng up --regions`, and kills its regions.
 
 use super::client::parse_subcommand;
 use super::failure::CliError;
@@ -84,7 +84,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     });
     let mut lines = table(["FROM", "TO", "STATE", "ROUND TRIP", "RATE"], rows);
     for LocalRegion { name, .. } in state.regions.iter().filter(|region| !region.running) {
-        lines.push(format!("{name} is killed; `mooseng wan start {name}` starts it"));
+        lines.push(format!("{name} is killed; `mooseng debug wan start {name}` starts it"));
     }
     Printout { lines, json: json!(state) }.print(matches.get_flag("json"))
 }

@@ -1,4 +1,4 @@
-//! `mooseng watch`: prints the changes below a path, or runs a hook for them.
+//! `mooseng file watch`: prints the changes below a path, or runs a hook for them.
 
 use super::client::{self, ClientSettings, run_client};
 use super::failure::CliError;
@@ -34,7 +34,7 @@ pub(super) static SECTION: Section = Section {
         key("on", "LIST", None, "Only these of create, link, remove, rename, write and attributes"),
         key("quiet", "TIME", Some("0s"), "Hold a file's write back until the file has rested this long"),
         key("exec", "COMMAND", None, "Run this shell command, with events as JSON lines on its input"),
-        key("timeout", "TIME", Some("60s"), "Kill the command after this long, and repeat its events"),
+        key("exec-timeout", "TIME", Some("60s"), "Kill the command after this long, and repeat its events"),
         key("metalogger", "HOST:PORT", None, "Use only this metalogger"),
     ],
 };
@@ -49,10 +49,8 @@ pub(super) fn command() -> Command {
             switch("json").help("Print one JSON object for each event"),
             switch("forget").help("End the name").conflicts_with("from"),
         ]);
-    let of_clients = client::SECTION.flags(Command::new("client"));
-    let of_clients =
-        of_clients.get_arguments().filter(|flag| !["config", "timeout"].contains(&flag.get_id().as_str()));
-    SECTION.flags(command).args(of_clients.cloned())
+    let of_clients = client::connection_flags().into_iter().filter(|flag| flag.get_id() != "config");
+    SECTION.flags(command).args(of_clients)
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
@@ -121,7 +119,7 @@ fn read_options(own: &RoleSettings, matches: &ArgMatches) -> Result<WatchOptions
     if quiet > HOLD_MAX {
         return Err(own.invalid("quiet", "is too long", "10m or less").into());
     }
-    let timeout = own.at_least("timeout", Duration::from_millis(1))?;
+    let timeout = own.at_least("exec-timeout", Duration::from_millis(1))?;
     Ok(WatchOptions { filter: Filter { path, operations }, name, from, quiet, timeout, ..Default::default() })
 }
 

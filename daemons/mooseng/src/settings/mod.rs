@@ -24,13 +24,15 @@ pub struct SettingKey {
     /// The name in the file and in the flag, in kebab-case.
     pub name: &'static str,
     pub alias: Option<&'static str>,
-    /// A further name that help texts do not show.
-    pub hidden_alias: Option<&'static str>,
+
     /// The placeholder for the value in help texts.
     pub value_name: &'static str,
     pub default: Option<&'static str>,
     pub help: &'static str,
 }
+
+/// These keys select the cluster. All sections share their variables, which rank below the file of `--config`.
+const SHARED: [&str; 2] = ["metadata", "credential"];
 
 /// The placeholder of a boolean key.
 pub const SWITCH: &str = "true|false";
@@ -42,7 +44,7 @@ pub const fn key(
     default: Option<&'static str>,
     help: &'static str,
 ) -> SettingKey {
-    SettingKey { name, alias: None, hidden_alias: None, value_name, default, help }
+    SettingKey { name, alias: None, value_name, default, help }
 }
 
 impl SettingKey {
@@ -50,12 +52,8 @@ impl SettingKey {
         Self { alias: Some(alias), ..self }
     }
 
-    pub const fn with_hidden_alias(self, alias: &'static str) -> Self {
-        Self { hidden_alias: Some(alias), ..self }
-    }
-
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
-        [Some(self.name), self.alias, self.hidden_alias].into_iter().flatten()
+        [Some(self.name), self.alias].into_iter().flatten()
     }
 }
 
@@ -124,12 +122,13 @@ impl Section {
                 "DIRECTORY" => flag.value_hint(ValueHint::DirPath),
                 _ => flag.value_hint(ValueHint::Other),
             };
-            command.arg(flag.visible_aliases(key.alias).aliases(key.hidden_alias))
+            command.arg(flag.visible_aliases(key.alias))
         })
     }
 
     fn variable(&self, name: &str) -> String {
-        format!("MOOSENG_{}_{name}", self.name).replace('-', "_").to_uppercase()
+        let section = if SHARED.contains(&name) { String::new() } else { format!("{}_", self.name) };
+        format!("MOOSENG_{section}{name}").replace('-', "_").to_uppercase()
     }
 }
 
@@ -142,17 +141,23 @@ impl RoleSettings {
         flags: &ArgMatches,
         variable: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, SettingsError> {
+        let path = flags.get_one::<String>("config").map(Path::new);
+        let file = path.map(|path| ConfigFile::read(path, sections)).transpose()?.unwrap_or_default();
         let mut values = BTreeMap::new();
         for key in section.keys {
             let mut variables = key.names().map(|name| section.variable(name));
             let found = match flags.get_one::<String>(key.name) {
                 Some(text) => Some((text.clone(), Source::Flag)),
+                None if SHARED.contains(&key.name) && file.value(section.name, key.name).is_some() => None,
+                None if SHARED.contains(&key.name) => {
+                    let name = section.variable(key.name);
+                    variable(&name).map(|text| (text, Source::Environment(name)))
+                }
                 None => variables.find_map(|name| Some((variable(&name)?, Source::Environment(name)))),
             };
             values.extend(found.map(|found| (key.name, found)));
         }
-        Self { section, values, file: None }
-            .with_file(flags.get_one::<String>("config").map(Path::new), sections)
+        Self { section, values, file: None }.with_file(path, sections)
     }
 
     /// Reads a file that has only this section, without flags or variables.

@@ -22,7 +22,7 @@ pub(super) fn commands_explain_a_bad_credential(cluster: &Cluster) {
     save(&path("forged"), &cluster.forge("operator/admin")).expect("save");
     save(&path("reader"), &cluster.issue("reader/grafana", -1)).expect("save");
     std::fs::write(path("damaged"), "text").expect("write");
-    let mut commands = vec![(vec!["status"], 3), (vec!["ns", "ls", "/"], 1)];
+    let mut commands = vec![(vec!["status"], 3), (vec!["debug", "ns", "ls", "/"], 1)];
     if crate::mount::can_mount("a mount with a bad credential") {
         commands.push((vec!["mount", point.as_str()], 1));
     }
@@ -82,12 +82,12 @@ fn up_does_not_replace_the_selected_credential(
         }
     };
     let settings = format!("[client]\nservers = '{servers}'\n[mount]\nmeta = '{servers}'\n");
-    std::fs::write(path("node.toml"), settings).expect("write");
+    std::fs::write(path("host.toml"), settings).expect("write");
     expect(".pem: does not exist; ");
     let foreign = load(foreign).expect("load");
     save(&path("operator.pem"), &foreign).expect("save");
     expect("the server belongs to another cluster");
-    std::fs::remove_file(path("node.toml")).expect("rm");
+    std::fs::remove_file(path("host.toml")).expect("rm");
     save_with_servers(&path("operator.pem"), &foreign, &cluster.servers()).expect("save");
     expect("the server belongs to another cluster");
 }
@@ -102,7 +102,10 @@ fn another_user_cannot_use_the_operators_credential(cluster: &Cluster, directory
     let (binary, copy) = (crate::binary::path(), directory.path().join("mooseng"));
     assert!(Command::new("install").arg(binary).arg(&copy).status().expect("install").success());
     let mut command = Command::new(copy);
-    command.args(["ns", "mkdir", "/stolen", "--metadata", &cluster.addresses()]).uid(65_534).gid(65_534);
+    command
+        .args(["debug", "ns", "mkdir", "/stolen", "--metadata", &cluster.addresses()])
+        .uid(65_534)
+        .gid(65_534);
     let (code, text) = failure(command.output().expect("the binary starts"));
     assert!(code == Some(1) && text.contains("operator.pem: permission denied; "), "{text}");
 }

@@ -70,7 +70,7 @@ pub(super) fn half_open_handshakes_block_no_client(cluster: &Cluster) {
     let descriptors =
         std::fs::read_dir(format!("/proc/{}/fd", cluster.processes()[0].as_raw_nonzero())).expect("readdir");
     assert!(descriptors.count() < FLOOD, "the server keeps all half-open connections");
-    crate::stdout(crate::binary::run(&["ns", "ls", "/", "--metadata", &server, "--timeout", "5m"]));
+    crate::stdout(crate::binary::run(&["debug", "ns", "ls", "/", "--metadata", &server, "--timeout", "5m"]));
 }
 
 /// Copies one direction of a connection, and records it. Flips a bit in the byte at `flip`.

@@ -39,13 +39,18 @@ fn call(site: &Site, arguments: &[&str]) -> Output {
 
 #[track_caller]
 fn assert_fails(output: &Output, reason: &str) {
+    assert_exits(1, output, reason);
+}
+
+#[track_caller]
+fn assert_exits(code: i32, output: &Output, reason: &str) {
     let error = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(1) && error.contains(reason), "{output:?}");
+    assert!(output.status.code() == Some(code) && error.contains(reason), "{output:?}");
 }
 
 /// The exit code of `fsck`, and its findings as `kind path: text`.
 fn fsck(site: &Site, options: &[&str]) -> (i32, Vec<String>) {
-    let output = call(site, &[&["fsck", "--json"], options].concat());
+    let output = call(site, &[&["cluster", "fsck", "--json"], options].concat());
     let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
     let findings = report["findings"].as_array().into_iter().flatten().map(|finding| {
         let [kind, path, text] = ["kind", "path", "text"].map(|key| finding[key].as_str().unwrap_or(""));
@@ -75,7 +80,10 @@ fn a_restored_cluster_serves_the_files_of_its_backup() {
 #[test]
 fn three_groups_are_restored_as_two() {
     if can_mount("three_groups_are_restored_as_two") {
-        back_up_and_restore(&["group add --count 2", "slot move / --to 2"], &["slot move / --to 3"]);
+        back_up_and_restore(
+            &["cluster group create --count 2", "cluster slot move / --to 2"],
+            &["cluster slot move / --to 3"],
+        );
     }
 }
 
@@ -88,13 +96,13 @@ fn back_up_and_restore(before: &[&str], after: &[&str]) {
     let operate = |line: &&str| drop(stdout(call(&site, &Vec::from_iter(line.split(' ')))));
     operate(&"trash set / 0");
     before.iter().for_each(operate);
-    let taken = stdout(call(&site, &["backup", file, "--json"]));
+    let taken = stdout(call(&site, &["backup", "create", file, "--json"]));
     after.iter().for_each(operate);
     assert_eq!(fs::metadata(file).expect("stat").permissions().mode() & 0o777, 0o600);
-    assert_eq!(stdout(run(&["backup", file, "--verify", "--json"])), taken);
+    assert_eq!(stdout(run(&["backup", "verify", file, "--json"])), taken);
     let (truncated, bytes) = (&format!("{file}.short"), fs::read(file).expect("read"));
     fs::write(truncated, &bytes[..bytes.len() - 1]).expect("write");
-    assert_fails(&run(&["backup", truncated, "--verify"]), "it is truncated");
+    assert_exits(2, &run(&["backup", "verify", truncated]), "it is truncated");
 
     fs::remove_file(old.point.path().join("removed")).expect("unlink");
     write(&old.point.path().join("overwritten"), &contents(5, LENGTH));
@@ -108,8 +116,9 @@ fn back_up_and_restore(before: &[&str], after: &[&str]) {
     // The new host takes an old address, so that the chunk servers find it.
     let mut host = Host::new(7);
     host.address.clone_from(&site.hosts[0].address);
-    let restore =
-        |host: &Host| host.command("restore", &[file, "--groups", "2"]).output().expect("the binary starts");
+    let restore = |host: &Host| {
+        host.command("restore", &[file, "--raft-groups", "2"]).output().expect("the binary starts")
+    };
     assert_fails(&restore(&host), "may still run");
     site.hosts[METADATA].iter_mut().for_each(Host::stop);
     let foreign = host.data().join("journal");
@@ -140,10 +149,10 @@ fn back_up_and_restore(before: &[&str], after: &[&str]) {
     fs::remove_file(new.point.path().join("removed")).expect("unlink");
     let held = || status(&site.addresses())["backup"]["held_bytes"].clone();
     wait_for("the restored backup is held", held, |held| *held == LENGTH);
-    assert_fails(&call(&site, &["backup", "--release"]), "not confirmed");
-    stdout(call(&site, &["backup", "--release", file]));
+    assert_fails(&call(&site, &["backup", "release"]), "not confirmed");
+    stdout(call(&site, &["backup", "release", file, "--yes"]));
     wait_for("the backup is released", held, |held| *held == 0);
-    let inside = call(&site, &["backup", &format!("{}/self", new.point.path().display())]);
+    let inside = call(&site, &["backup", "create", &format!("{}/self", new.point.path().display())]);
     assert!(String::from_utf8_lossy(&inside.stderr).contains("is in a MooseNG mount"), "{inside:?}");
 }
 
@@ -152,7 +161,10 @@ fn a_mistyped_subcommand_takes_no_backup() {
     for word in ["release", "lst"] {
         let output = run(&["backup", word, "--metadata", "127.0.0.1:1"]);
         assert_eq!(output.status.code(), Some(2));
-        assert!(String::from_utf8_lossy(&output.stderr).contains(&format!("write ./{word}")), "{output:?}");
+        assert!(
+            String::from_utf8_lossy(&output.stderr).contains(&format!("unrecognized subcommand '{word}'")),
+            "{output:?}"
+        );
     }
 }
 
@@ -163,7 +175,7 @@ fn a_backup_replaces_no_other_file() {
         let existing = directory.path().join(existing);
         fs::write(&existing, "secret").expect("write");
         let target = format!("{}/{target}", directory.as_str());
-        assert_fails(&run(&["backup", &target, "--metadata", "127.0.0.1:1"]), "is not a backup");
+        assert_fails(&run(&["backup", "create", &target, "--metadata", "127.0.0.1:1"]), "is not a backup");
         assert_eq!(fs::read_to_string(&existing).expect("read"), "secret");
     }
 }
@@ -205,13 +217,16 @@ fn a_bare_host_needs_only_the_backup_and_the_master_key() {
     fs::write(&key_file, &master_key).expect("write");
     let mut command = with(&old_keys, old.command("meta", &["--master-key", &key_file]));
     let server = KillOnDrop(command.spawn().expect("spawn"));
-    call(&old_keys, &old, &["ns", "mkdir", "/kept"]);
+    call(&old_keys, &old, &["debug", "ns", "mkdir", "/kept"]);
     assert_eq!(fs::metadata(&key_file).expect("stat").permissions().mode() & 0o006, 0);
-    call(&old_keys, &old, &["access", "grant", "laptop", "/kept"]);
-    let releases = [(); 4].map(|()| call(&old_keys, &old, &["backup", file]).contains("\nreleased "));
+    call(&old_keys, &old, &["export", "create", "laptop", "/kept"]);
+    let releases =
+        [(); 4].map(|()| call(&old_keys, &old, &["backup", "create", file]).contains("\nreleased "));
     assert_eq!(releases, [false, false, false, true]);
     let replace = |keys, host: &Host, flag| {
-        with(keys, mooseng(&["backup", file, flag, "--metadata", &host.address])).output().expect("it starts")
+        with(keys, mooseng(&["backup", "create", file, flag, "--metadata", &host.address]))
+            .output()
+            .expect("it starts")
     };
     assert_fails(&replace(&old_keys, &old, "--no-hold"), "a backup that holds its data");
     drop(server);
@@ -221,7 +236,7 @@ fn a_bare_host_needs_only_the_backup_and_the_master_key() {
     let server = start(&other_keys, &other);
     assert_fails(&replace(&other_keys, &other, "--json"), &format!("{file}: is a backup of another cluster"));
     drop(server);
-    let verify = || with(&new_keys, mooseng(&["backup", "--verify", file])).output().expect("it starts");
+    let verify = || with(&new_keys, mooseng(&["backup", "verify", file])).output().expect("it starts");
     assert!(stdout(verify()).contains("also needs the master key"));
 
     let restore =
@@ -230,26 +245,26 @@ fn a_bare_host_needs_only_the_backup_and_the_master_key() {
     assert_fails(&restore(&new), "copy the cluster's master key here");
     fs::write(new_keys.path().join("master.key"), "0".repeat(64)).expect("write");
     assert_fails(&restore(&new), "does not open the backup's CA");
-    assert_fails(&verify(), "does not open the backup's CA");
+    assert_exits(2, &verify(), "does not open the backup's CA");
     // As after a rotation, the key of the backup is not the newest.
     fs::write(new_keys.path().join("master.key"), format!("{other_key}\n{master_key}\n")).expect("write");
     assert!(stdout(verify()).contains("the master key opens it"));
     assert!(stdout(verify()).contains("\ndata      not checked"));
-    let settings = format!("{}/node.toml", new_keys.as_str());
+    let settings = format!("{}/host.toml", new_keys.as_str());
     assert!(!Path::new(&settings).exists());
     let printed = stdout(restore(&new));
     assert!(printed.contains("\n  laptop /kept\n"), "{printed}");
-    assert!(printed.contains(&format!("`mooseng meta --config {settings}`")));
+    assert!(printed.contains(&format!("`mooseng server meta --config {settings}`")));
     assert!(printed.contains("the printed command with `--keep-data`"), "{printed}");
     // The usual members file belongs to this computer, not to the test.
     let members = format!("{}/members", new_keys.as_str());
     let configured =
         |arguments: &[&str]| with(&new_keys, mooseng(&[arguments, &["--members-file", &members]].concat()));
-    let _server = KillOnDrop(configured(&["meta", "--config", &settings]).spawn().expect("spawn"));
-    assert!(call(&old_keys, &new, &["ns", "ls", "/"]).contains("kept"));
+    let _server = KillOnDrop(configured(&["server", "meta", "--config", &settings]).spawn().expect("spawn"));
+    assert!(call(&old_keys, &new, &["debug", "ns", "ls", "/"]).contains("kept"));
     // A token needs the master key.
-    let token = stdout(configured(&["node", "token"]).output().expect("the binary starts"));
-    assert!(token.contains(&format!("@{} | mooseng node join -", new.address)), "{token}");
+    let token = stdout(configured(&["token", "create", "host"]).output().expect("the binary starts"));
+    assert!(token.contains(&format!("@{} | mooseng host join -", new.address)), "{token}");
 }
 
 #[test]
@@ -293,10 +308,10 @@ fn fsck_names_the_files_whose_parts_are_damaged_or_missing() {
                 && has(found, "unreadable /rotten: ", "is damaged")
         },
     );
-    let text = String::from_utf8(call(&site, &["fsck"]).stdout).expect("UTF-8");
+    let text = String::from_utf8(call(&site, &["cluster", "fsck"]).stdout).expect("UTF-8");
     assert!(
         text.starts_with("ERROR\n") && text.contains("\n  remedy: bring the disks or the bucket back"),
         "{text}"
     );
-    assert_eq!(run(&["fsck", "--fast"]).status.code(), Some(3));
+    assert_eq!(run(&["cluster", "fsck", "--fast"]).status.code(), Some(3));
 }

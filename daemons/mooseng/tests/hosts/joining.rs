@@ -1,4 +1,4 @@
-//! Clusters that `cluster init` and `node join` build, as docs/manual/hosts.md describes. Each host has a root
+//! Clusters that `cluster init` and `host join` build, as docs/manual/hosts.md describes. Each host has a root
 //! directory and a loopback address of its own.
 
 mod disasters;
@@ -78,7 +78,7 @@ impl Node {
         stdout(self.output(arguments))
     }
 
-    /// `cluster init` or `node join`.
+    /// `cluster init` or `host join`.
     fn setup(&self, arguments: &[&str]) -> Command {
         self.command(
             &[arguments, &["--root", self.root.as_str(), "--name", &self.name, "--address", &self.address]]
@@ -111,7 +111,7 @@ impl Node {
     fn join(&mut self, token: &str, rack: &str) -> String {
         let file = self.root.path().join("token");
         fs::write(&file, token).expect("write");
-        self.complete(self.setup(&["node", "join", &format!("@{}", file.display()), "--rack", rack]))
+        self.complete(self.setup(&["host", "join", &format!("@{}", file.display()), "--rack", rack]))
     }
 
     fn spawn(&mut self, arguments: &[&str]) {
@@ -122,8 +122,8 @@ impl Node {
     }
 
     fn start(&mut self) {
-        for (role, file) in [("meta", "node.toml"), ("chunk", "chunk.toml")] {
-            self.spawn(&[role, "--config", self.file(file).to_str().expect("UTF-8")]);
+        for (role, file) in [("meta", "host.toml"), ("chunk", "chunk.toml")] {
+            self.spawn(&["server", role, "--config", self.file(file).to_str().expect("UTF-8")]);
         }
     }
 
@@ -149,7 +149,7 @@ impl Node {
     }
 
     fn hosts(&self) -> Value {
-        serde_json::from_str(&self.run(&["node", "ls", "--json"])).expect("JSON")
+        serde_json::from_str(&self.run(&["host", "ls", "--json"])).expect("JSON")
     }
 
     /// Waits until five hosts vote, at most two in a rack. Returns their numbers in the racks a, b and c.
@@ -168,10 +168,10 @@ impl Node {
         })
     }
 
-    /// Joins in place of the host `old`, and waits until that is removed. `node join` itself waits only briefly.
+    /// Joins in place of the host `old`, and waits until that is removed. `host join` itself waits only briefly.
     fn replace(&mut self, old: &str, token: &str, rack: &str) -> String {
         let printed = self.join(token, rack);
-        let is_listed = || self.run(&["node", "ls"]).contains(old);
+        let is_listed = || self.run(&["host", "ls"]).contains(old);
         if printed.contains(&format!("{old} is leaving: ")) {
             wait_until("the old host is removed", || !is_listed());
         } else {
@@ -229,14 +229,14 @@ fn seven_hosts_join_and_a_dead_one_is_replaced_while_the_first_is_down() {
     let dead = racks[1][0];
     let name = format!("node{dead}");
     nodes[0].expect(0, &["5 of 5 voters available, node", "2 more may fail", "7 of 7 alive"]);
-    nodes[6].run(&["ns", "mkdir", "/before"]);
+    nodes[6].run(&["debug", "ns", "mkdir", "/before"]);
     // Otherwise a standby would take the vote on a slow machine.
-    nodes[6].run_when_safe(&["node", "maintenance", &name, "1h"]);
+    nodes[6].run_when_safe(&["host", "maintenance", &name, "1h"]);
     nodes[dead - 1].servers.clear();
-    let remedy = format!("run `mooseng node replace {name}`");
+    let remedy = format!("run `mooseng host replace {name}`");
     nodes[0].expect(1, &["4 of 5 voters", &format!("{name} has not answered for "), &remedy]);
     nodes[0].servers.clear();
-    let token = token_in(&nodes[2].run(&["node", "replace", &name]));
+    let token = token_in(&nodes[2].run(&["host", "replace", &name]));
     let mut new = Node::new(8);
     let printed = new.replace(&name, &token, "b");
     let staying = (1..=7).filter(|number| *number != dead && racks.concat().contains(number));
@@ -247,7 +247,7 @@ fn seven_hosts_join_and_a_dead_one_is_replaced_while_the_first_is_down() {
     );
     assert!(printed.starts_with(&expected), "{printed}\nthe voters were {racks:?}");
     // The first host was configured with no address but its own.
-    assert_eq!(nodes[0].run(&["ns", "ls", "/"]).trim(), "before");
+    assert_eq!(nodes[0].run(&["debug", "ns", "ls", "/"]).trim(), "before");
     fs::remove_dir_all(nodes[0].root.path().join("var/lib/mooseng/meta/journal")).expect("rm");
     nodes[0].start();
     nodes[dead - 1].start();
@@ -257,11 +257,11 @@ fn seven_hosts_join_and_a_dead_one_is_replaced_while_the_first_is_down() {
         || nodes[dead - 1].log(),
         |log| log.contains("was removed from the cluster"),
     );
-    assert!(!nodes[dead - 1].output(&["ns", "mkdir", "/after", "--timeout", "1s"]).status.success());
+    assert!(!nodes[dead - 1].output(&["debug", "ns", "mkdir", "/after", "--timeout", "1s"]).status.success());
 
     let leaving = format!("node{}", racks[2][0]);
     assert_eq!(
-        new.run(&["node", "remove", &leaving, "--wait", "--yes"]),
+        new.run(&["host", "rm", &leaving, "--wait", "--yes"]),
         format!("{leaving} is no longer admitted; stop its servers if they still run\n")
     );
     new.expect(0, &["5 of 5 voters", "6 of 6 alive"]);
@@ -282,45 +282,45 @@ fn a_cluster_of_three_grows_and_refuses_mistakes() {
     }
     assert!(nodes[0].refusal(&["cluster", "init"]).contains("this host is node1 of cluster "));
     assert!(
-        failure(nodes[0].output(&["node", "remove", "node3", "--yes"]))
+        failure(nodes[0].output(&["host", "rm", "node3", "--yes"]))
             .1
             .contains("only one metadata server would vote")
     );
 
     let (mut fourth, revoked) =
-        (Node::new(4), token_in(&nodes[1].run(&["node", "token", "--with-metadata"])));
-    assert!(nodes[1].run(&["credential", "ls"]).contains("hosts, with metadata"));
-    assert!(failure(nodes[1].output(&["node", "token", "--uses", "5"])).1.contains("for one role"));
-    let token = token_in(&nodes[1].run(&["node", "token", "--chunks-only"]));
-    let for_reader = token_in(&nodes[1].run(&["credential", "token", "reader/grafana"]));
-    nodes[1].run(&["node", "token", "--revoke", &revoked]);
+        (Node::new(4), token_in(&nodes[1].run(&["token", "create", "host", "--with-metadata"])));
+    assert!(nodes[1].run(&["token", "ls"]).contains("hosts, with metadata"));
+    assert!(failure(nodes[1].output(&["token", "create", "host", "--uses", "5"])).1.contains("for one role"));
+    let token = token_in(&nodes[1].run(&["token", "create", "host", "--chunks-only"]));
+    let for_reader = token_in(&nodes[1].run(&["token", "create", "reader/grafana"]));
+    nodes[1].run(&["token", "rm", &revoked]);
     for (token, why) in
-        [(&spent, "is used up"), (&revoked, "is unknown, revoked"), (&for_reader, "credential fetch")]
+        [(&spent, "is used up"), (&revoked, "is unknown, revoked"), (&for_reader, "token redeem")]
     {
-        let line = fourth.refusal(&["node", "join", token]);
+        let line = fourth.refusal(&["host", "join", token]);
         assert!(line.contains(why), "{line}");
     }
-    assert!(nodes[2].refusal(&["node", "join", &token]).contains("is not for this host"));
-    assert!(nodes[2].refusal(&["node", "join", &spent]).contains("has joined already, as node3"));
-    assert!(nodes[2].refusal(&["node", "join", &token, "--rack", "z"]).contains("node.toml"));
+    assert!(nodes[2].refusal(&["host", "join", &token]).contains("is not for this host"));
+    assert!(nodes[2].refusal(&["host", "join", &spent]).contains("has joined already, as node3"));
+    assert!(nodes[2].refusal(&["host", "join", &token, "--rack", "z"]).contains("host.toml"));
     wrong_directories_are_refused(&fourth, &token);
     // This attempt uses the token, and then cannot create its directory.
     fs::write(fourth.root.path().join("var"), "").expect("write");
-    assert!(fourth.refusal(&["node", "join", &token]).contains("is not a directory"));
+    assert!(fourth.refusal(&["host", "join", &token]).contains("is not a directory"));
     fs::remove_file(fourth.root.path().join("var")).expect("rm");
     assert_eq!(fourth.join(&token, "a"), "joined as node4: chunk server 104");
-    assert!(!fourth.file("master.key").exists() && !fourth.output(&["ns", "ls", "/"]).status.success());
+    assert!(
+        !fourth.file("master.key").exists() && !fourth.output(&["debug", "ns", "ls", "/"]).status.success()
+    );
     disks_are_added_and_retired(&mut fourth, &nodes[0]);
 
     let laptop = Node::new(5);
-    stdout(
-        laptop.command(&["credential", "fetch", "env:T"]).env("T", &for_reader).output().expect("it starts"),
-    );
+    stdout(laptop.command(&["token", "redeem", "env:T"]).env("T", &for_reader).output().expect("it starts"));
     laptop.expect(0, &[]);
-    let (_, line) = failure(nodes[0].output(&["credential", "revoke", "reader/grafna", "--yes"]));
+    let (_, line) = failure(nodes[0].output(&["security", "credential", "revoke", "reader/grafna", "--yes"]));
     assert!(line.contains("no token for reader/grafna is recorded"), "{line}");
-    nodes[0].run(&["credential", "revoke", "reader/outside", "--force", "--yes"]);
-    nodes[0].run(&["credential", "revoke", "reader/grafana", "--yes"]);
+    nodes[0].run(&["security", "credential", "revoke", "reader/outside", "--force", "--yes"]);
+    nodes[0].run(&["security", "credential", "revoke", "reader/grafana", "--yes"]);
     laptop.expect_revoked();
 
     // One host loses its credentials, and comes back at another address.
@@ -329,12 +329,12 @@ fn a_cluster_of_three_grows_and_refuses_mistakes() {
     for name in ["operator.pem", "meta-3.pem", "chunk/chunk-103.pem"] {
         fs::remove_file(third.file(name)).expect("rm");
     }
-    for path in ["node.toml", "chunk.toml"].map(|name| third.file(name)) {
+    for path in ["host.toml", "chunk.toml"].map(|name| third.file(name)) {
         let text = fs::read_to_string(&path).expect("read");
         let listen = |address: &str| format!("listen = \"{address}:");
         fs::write(&path, text.replace(&listen(&third.address), &listen(&address))).expect("write");
     }
-    let token = token_in(&nodes[0].run(&["node", "token", "--for", "node3"]));
+    let token = token_in(&nodes[0].run(&["token", "create", "host", "--for", "node3"]));
     assert_eq!(nodes[2].join(&token, "c"), "joined as node3: metadata server 3, chunk server 103");
     wait_for("the new address is committed", || nodes[0].hosts(), |hosts| hosts[2]["address"] == *address);
     nodes[1].expect(0, &["3 of 3 voters", "5 of 5 alive"]);
@@ -342,7 +342,7 @@ fn a_cluster_of_three_grows_and_refuses_mistakes() {
 
 fn disks_are_added_and_retired(fourth: &mut Node, admin: &Node) {
     let disk = format!("{}/second", fourth.root.as_str());
-    let mut add = fourth.command(&["node", "add-disk", &disk, "--root", fourth.root.as_str()]);
+    let mut add = fourth.command(&["disk", "add", &disk, "--root", fourth.root.as_str()]);
     assert!(failure(add.output().expect("the binary starts")).1.contains("not confirmed"));
     add.arg("--yes");
     assert_eq!(fourth.complete(add), "disk second of node4 has number 1001");
@@ -351,19 +351,18 @@ fn disks_are_added_and_retired(fourth: &mut Node, admin: &Node) {
     // The server never sees this disk.
     fourth.servers.clear();
     let unused = format!("{}/unused", fourth.root.as_str());
-    fourth.run(&["node", "add-disk", &unused, "--yes", "--root", fourth.root.as_str()]);
+    fourth.run(&["disk", "add", &unused, "--yes", "--root", fourth.root.as_str()]);
     fs::remove_file(fourth.file("disks/unused.toml")).expect("rm");
-    fourth.spawn(&["chunk", "--config", fourth.file("chunk.toml").to_str().expect("UTF-8")]);
-    fourth.expect(1, &["1002 of node4 has never registered", "`mooseng node retire 1002 --force`"]);
-    assert!(failure(admin.output(&["node", "retire", "1002"])).1.contains("use --force"));
-    admin.run(&["node", "retire", "1002", "--force", "--yes"]);
+    fourth.spawn(&["server", "chunk", "--config", fourth.file("chunk.toml").to_str().expect("UTF-8")]);
+    fourth.expect(1, &["1002 of node4 has never registered", "`mooseng disk rm 1002 --force`"]);
+    assert!(failure(admin.output(&["disk", "rm", "1002", "--yes"])).1.contains("use --force"));
+    admin.run(&["disk", "rm", "1002", "--force", "--yes"]);
     fourth.expect(0, &["3 of 3 voters", "5 of 5 alive"]);
 }
 
 fn a_missing_disk_fails_alone_and_returns(node: &Node, disk: &str) {
     let states = || {
-        let disks: Vec<Value> =
-            serde_json::from_str(&node.run(&["node", "ls", "--disks", "--json"])).expect("JSON");
+        let disks: Vec<Value> = serde_json::from_str(&node.run(&["disk", "ls", "--json"])).expect("JSON");
         let own = disks.iter().filter(|disk| disk["host"] == *node.name);
         Vec::from_iter(own.map(|disk| disk["state"].clone()))
     };
@@ -372,17 +371,17 @@ fn a_missing_disk_fails_alone_and_returns(node: &Node, disk: &str) {
     fs::create_dir(disk).expect("mkdir");
     wait_for("only the missing disk fails", states, |states| *states == ["alive", "failed"]);
     fs::rename(&moved, disk).expect("nothing was written to the empty directory");
-    node.run(&["node", "add-disk", disk, "--root", node.root.as_str()]);
+    node.run(&["disk", "add", disk, "--root", node.root.as_str()]);
     wait_for("the disk returns", states, |states| *states == ["alive", "alive"]);
 }
 
 fn wrong_directories_are_refused(node: &Node, token: &str) {
     let home = TempDir::fresh();
     fs::write(home.path().join("thesis"), "").expect("write");
-    let keep = ["node", "join", token, "--keep-data", "--yes", "--meta-data", home.as_str()];
+    let keep = ["host", "join", token, "--keep-data", "--yes", "--meta-data", home.as_str()];
     assert!(node.refusal(&keep).contains("is not empty"));
     let typo = format!("{}/typo", home.as_str());
-    assert!(node.refusal(&["node", "join", token, "--disk", &typo]).contains("not confirmed"));
+    assert!(node.refusal(&["host", "join", token, "--disk", &typo]).contains("not confirmed"));
 }
 
 #[test]
@@ -395,7 +394,7 @@ fn an_interrupted_init_starts_over_and_deletes_nothing_else() {
     fs::write(&obstacle, "").expect("write");
     let disk = format!("{}/disk", obstacle.display());
     assert!(node.refusal(&["cluster", "init", "--disk", &disk, "--yes"]).contains("is not a directory"));
-    assert!(meta.join("identity").exists() && !node.file("node.toml").exists());
+    assert!(meta.join("identity").exists() && !node.file("host.toml").exists());
     // Another disk is mounted at that path for a while.
     let covered = meta.with_file_name("covered");
     fs::rename(&meta, &covered).expect("mv");
@@ -405,7 +404,7 @@ fn an_interrupted_init_starts_over_and_deletes_nothing_else() {
     fs::rename(&covered, &meta).expect("mv");
     let printed = stdout(node.setup(&["cluster", "init", "--no-disk"]).output().expect("the binary starts"));
     assert!(printed.contains("this host runs metadata server 1\n"), "{printed}");
-    fs::remove_file(node.file("node.toml")).expect("rm");
+    fs::remove_file(node.file("host.toml")).expect("rm");
     assert!(node.refusal(&["cluster", "init"]).contains("master.key: exists"));
     assert!(meta.join("identity").exists());
 }
@@ -463,5 +462,5 @@ fn old_certificates_are_renewed_without_a_restart() {
         })
     };
     wait_for("all certificates are renewed", starts, |starts| starts.iter().all(|start| *start > began));
-    node.run(&["ns", "mkdir", "/renewed"]);
+    node.run(&["debug", "ns", "mkdir", "/renewed"]);
 }

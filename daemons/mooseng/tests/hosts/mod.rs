@@ -60,7 +60,8 @@ impl Host {
     }
 
     fn command(&self, name: &str, options: &[&str]) -> Command {
-        let mut command = mooseng(&[name, "--server", &self.number, "--listen", &self.address]);
+        let noun = if name == "restore" { "cluster" } else { "server" };
+        let mut command = mooseng(&[noun, name, "--server", &self.number, "--listen", &self.address]);
         if name != "chunk" {
             command.args(["--journal-segment", "1MiB"]);
         }
@@ -137,7 +138,8 @@ impl Drop for Host {
 
 /// The default and the variable of `mooseng up` also apply here.
 fn default_groups() -> u16 {
-    std::env::var("MOOSENG_UP_GROUPS").map_or(2, |text| text.parse().expect("MOOSENG_UP_GROUPS is a number"))
+    std::env::var("MOOSENG_UP_RAFT_GROUPS")
+        .map_or(2, |text| text.parse().expect("MOOSENG_UP_RAFT_GROUPS is a number"))
 }
 
 fn status(servers: &str) -> Value {
@@ -157,9 +159,9 @@ fn three_hosts() -> ([Host; 3], String, String) {
     (hosts, all, cluster)
 }
 
-/// Runs `mooseng ns`, and returns the number of lines that it prints.
+/// Runs `mooseng debug ns`, and returns the number of lines that it prints.
 fn ns(servers: &str, command: &str, path: &str) -> usize {
-    stdout(run(&["ns", command, path, "--metadata", servers, "--timeout", "5m"])).lines().count()
+    stdout(run(&["debug", "ns", command, path, "--metadata", servers, "--timeout", "5m"])).lines().count()
 }
 
 /// When a command could make server 3 a voter again, servers 2 and 3 elected a leader without the directories.
@@ -174,7 +176,7 @@ fn a_server_with_a_new_disk_cannot_vote_acknowledged_changes_away() {
     hosts[2].directory = TempDir::fresh();
     hosts[1].start(&options);
     hosts[2].start(&options);
-    let early = run(&["ns", "ls", "/", "--metadata", &all, "--timeout", "3s"]);
+    let early = run(&["debug", "ns", "ls", "/", "--metadata", &all, "--timeout", "3s"]);
     assert!(!early.status.success(), "a leader was elected without server 1");
     hosts[0].start(&options);
     hosts[2].wait_for_three_voters();

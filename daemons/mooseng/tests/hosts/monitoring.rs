@@ -1,4 +1,4 @@
-//! `mooseng status`, `file ls` and `session`, with the metrics and logs, while servers and mounts fail.
+//! `mooseng status`, `file find` and `session`, with the metrics and logs, while servers and mounts fail.
 
 mod drains;
 mod rebalance;
@@ -91,8 +91,9 @@ impl Watched {
 
     #[track_caller]
     fn expect_files(&self, filter: &str, paths: &[&str]) {
-        let list =
-            || stdout(self.run(&["file", "ls", filter])).lines().map(str::to_owned).collect::<BTreeSet<_>>();
+        let list = || {
+            stdout(self.run(&["file", "find", filter])).lines().map(str::to_owned).collect::<BTreeSet<_>>()
+        };
         wait_for(&format!("{filter} lists {paths:?}"), list, |listed| listed.iter().eq(paths));
     }
 
@@ -127,7 +128,7 @@ impl Watched {
     }
 
     fn hosts_of(&self, path: &str) -> Vec<usize> {
-        let info = self.json(&["file", "info", path]);
+        let info = self.json(&["file", "show", path]);
         let parts = info["slices"][0]["parts"].as_array().expect("a list").iter();
         parts.filter_map(|part| self.hosts.iter().position(|host| part["address"] == *host.address)).collect()
     }
@@ -179,7 +180,7 @@ fn status_follows_failures_without_waiting_for_servers_to_be_lost() {
     cluster.stop(single);
     cluster.expect(2, &["1 at risk, 1 unreadable"]);
     cluster.expect_files("--unreadable", &["/a/single"]);
-    let raw = || cluster.run(&["file", "ls", "--at-risk", "--null"]).stdout;
+    let raw = || cluster.run(&["file", "find", "--at-risk", "--null"]).stdout;
     wait_for("--null prints the path unescaped", raw, |paths| paths == b"/a/b/two\ncopies\0");
     metadata_servers_fail(&mut cluster);
 }
@@ -313,11 +314,18 @@ fn eviction_frees_locks_and_leaves_no_stale_cache() {
     let path = |mount: &ExtraMount, name| mount.point.path().join(name);
     let session = || {
         let is_its_own = |session: &Value| session["mount_point"] == evicted.point.as_str();
-        let find =
-            || cluster.json(&["session", "ls"]).as_array()?.iter().find(|one| is_its_own(one)).cloned();
+        let find = || {
+            cluster
+                .json(&["cluster", "session", "ls"])
+                .as_array()?
+                .iter()
+                .find(|one| is_its_own(one))
+                .cloned()
+        };
         wait_for("the mount is listed", find, Option::is_some).expect("a session")
     };
-    let evict = |session: &Value| cluster.run(&["session", "evict", &session["session"].to_string()]);
+    let evict =
+        |session: &Value| cluster.run(&["cluster", "session", "evict", &session["session"].to_string()]);
     for hangs in [false, true] {
         fs::write(path(&evicted, "cached"), "old").expect("write");
         assert_eq!(fs::read_to_string(path(&evicted, "cached")).expect("read"), "old");
@@ -331,7 +339,8 @@ fn eviction_frees_locks_and_leaves_no_stale_cache() {
         assert_eq!(listed["build"], env!("CARGO_PKG_VERSION"));
         assert!(listed["address"].as_str().is_some_and(|address| address.starts_with("127.")), "{listed}");
         assert!(
-            stdout(cluster.run(&["session", "ls"])).contains(&format!(" mount {}\n", evicted.point.as_str()))
+            stdout(cluster.run(&["cluster", "session", "ls"]))
+                .contains(&format!(" mount {}\n", evicted.point.as_str()))
         );
         let process = Pid::from_raw(listed["process"].as_i64().expect("a number") as i32).expect("a process");
         let paused = hangs.then(|| Paused::new(process));
@@ -340,8 +349,10 @@ fn eviction_frees_locks_and_leaves_no_stale_cache() {
         fs::write(path(&other, "cached"), "newer").expect("write");
         drop(paused);
         assert_eq!(fs::read_to_string(path(&evicted, "cached")).expect("read"), "newer");
-        let unknown =
-            format!("mooseng: session {} does not exist; see `mooseng session ls`\n", listed["session"]);
+        let unknown = format!(
+            "mooseng: session {} does not exist; see `mooseng cluster session ls`\n",
+            listed["session"]
+        );
         assert_eq!(failure(evict(&listed)), (Some(1), unknown));
     }
     // The mount reconnects while the lock is still free. Its holder must not write again.

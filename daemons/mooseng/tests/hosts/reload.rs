@@ -35,7 +35,7 @@ impl Host {
 #[test]
 fn sighup_reloads_the_settings_of_servers() {
     let directory = TempDir::fresh();
-    let path = format!("{}/node.toml", directory.as_str());
+    let path = format!("{}/host.toml", directory.as_str());
     let write = |text: &str| fs::write(&path, text).expect("write");
     write("");
     let mut meta = Host::new(1);
@@ -43,7 +43,7 @@ fn sighup_reloads_the_settings_of_servers() {
     meta.start(&["--config", &path]);
     // Makes a change, and counts the debug lines up to the next reload. The log keeps its order.
     let change = |name: &str| {
-        stdout(run(&["ns", "mkdir", name, "--metadata", &meta.address, "--timeout", "5m"]));
+        stdout(run(&["debug", "ns", "mkdir", name, "--metadata", &meta.address, "--timeout", "5m"]));
         let line = meta.reload();
         (meta.log().matches(" applied index ").count(), line)
     };

@@ -72,7 +72,8 @@ impl Site {
 
     /// Waits until the three metadata servers vote in every group, and any one of them may fail.
     pub(super) fn wait_for_groups(&self) {
-        let list = || super::run(&["group", "ls", "--json", "--metadata", &self.addresses()]).stdout;
+        let list =
+            || super::run(&["cluster", "group", "ls", "--json", "--metadata", &self.addresses()]).stdout;
         let is_healthy = |group: &Value| group["state"] == "healthy" && group["voters"] == 3;
         let groups = wait_for(
             "all groups are healthy",

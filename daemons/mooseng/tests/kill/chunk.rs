@@ -1,4 +1,4 @@
-//! Crash test for `mooseng chunk`. Many tasks put parts of various sizes until the server gets SIGKILL at a
+//! Crash test for `mooseng server chunk`. Many tasks put parts of various sizes until the server gets SIGKILL at a
 //! random time. After a restart, every acknowledged part must read back with valid checksums. Finally,
 //! deleted parts must stay deleted.
 

@@ -37,14 +37,23 @@ fn table(sequence: u64) -> Vec<u8> {
 /// Runs the server until it has opened its store and prepared segment `last`. Returns the number of its reads, and its
 /// peak memory in bytes.
 fn open(data: &Path, parts: u64, last: u64) -> (u64, u64) {
-    let child =
-        crate::binary::mooseng(&["chunk", "--create", "--server", "1", "--cluster", "7", "--kind", "hdd"])
-            // The scrub would find that the parts have no data.
-            .args(["--scrub-rate", "1KiB", "--metadata", "127.0.0.1:1"])
-            .args(["--listen", support::address().as_str(), "--data"])
-            .arg(data)
-            .stderr(Stdio::piped())
-            .spawn();
+    let child = crate::binary::mooseng(&[
+        "server",
+        "chunk",
+        "--create",
+        "--server",
+        "1",
+        "--cluster",
+        "7",
+        "--kind",
+        "hdd",
+    ])
+    // The scrub would find that the parts have no data.
+    .args(["--scrub-rate", "1KiB", "--metadata", "127.0.0.1:1"])
+    .args(["--listen", support::address().as_str(), "--data"])
+    .arg(data)
+    .stderr(Stdio::piped())
+    .spawn();
     let mut server = KillOnDrop(child.expect("the binary starts"));
     let mut log = BufReader::new(server.0.stderr.take().expect("piped")).lines().map_while(Result::ok);
     let line = log.find(|line| line.contains(" stores ")).expect("the store opens");

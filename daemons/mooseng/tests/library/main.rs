@@ -208,10 +208,10 @@ async fn no_path_leaves_an_export(cluster: &Cluster, operator: &FileSystem) -> i
     operator.write("name", "outside").await?;
     operator.symlink("/name", "export/absolute").await?;
     operator.symlink("../name", "export/relative").await?;
-    let words = cluster.run("access grant program /export ro");
+    let words = cluster.run("export create program /export ro");
     let token = words.split_whitespace().find(|word| word.starts_with("mooseng1.")).expect("a token");
     let credential = format!("{}/export.pem", cluster.directory.as_str());
-    cluster.run(&format!("credential fetch {token} --export --out {credential}"));
+    cluster.run(&format!("token redeem {token} --export --out {credential}"));
     let confined = mooseng_fs::connect(credential).await?;
     for path in ["name", "/name", "../name", "/../../name", "absolute", "relative"] {
         assert_eq!(confined.read(path).await?, b"inside", "{path}");

@@ -27,7 +27,7 @@ fn shell(directory: &TempDir, script: &str) -> String {
 fn servers_protect_their_files_whatever_the_umask_is() {
     let port = free_port();
     let cluster = start_without_umask(TempDir::fresh(), port);
-    cluster.run_ok(&["backup", &format!("{}/backup", cluster.directory.as_str())]);
+    cluster.run_ok(&["backup", "create", &format!("{}/backup", cluster.directory.as_str())]);
     let directory = cluster.stop();
     assert_eq!(shell(&directory, "find * -perm /022; find meta-* chunk-* credentials backup -perm /077"), "");
 

@@ -49,7 +49,7 @@ pub(super) fn reads_change_access_times(mounted: &Mounted) {
     assert_eq!(atime_after_listing(&directory), once, "relatime: the directory is unchanged");
 
     // The timestamps are strings that sort chronologically.
-    let stored = || mounted.cluster.json(&["ns", "stat", "/reads/read"]);
+    let stored = || mounted.cluster.json(&["debug", "ns", "stat", "/reads/read"]);
     wait_for("atime is stored", stored, |attr| attr["atime"].as_str() > attr["mtime"].as_str());
     drop(second);
     let third = ExtraMount::start(&mounted.cluster, &["--options", "noatime"]);

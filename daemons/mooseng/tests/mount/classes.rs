@@ -41,7 +41,7 @@ fn a_tree_is_converted_while_a_file_is_written() {
         ("outside", "copies=2", &original),
     ];
     for (name, class, bytes) in files {
-        let info = mounted.cluster.json(&["file", "info", &format!("/{name}")]);
+        let info = mounted.cluster.json(&["file", "show", &format!("/{name}")]);
         assert!(
             info["slices"].as_array().expect("a list").iter().all(|slice| slice["class"] == class),
             "{info}"

@@ -10,15 +10,15 @@ const BYTES: u32 = 3 << 20;
 #[test]
 fn a_copy_in_another_group_shares_the_data_and_outlives_its_source() {
     let case = "a_copy_in_another_group_shares_the_data_and_outlives_its_source";
-    let Some(mounted) = Mounted::start_with(case, 3, &["--groups", "3"]) else { return };
+    let Some(mounted) = Mounted::start_with(case, 3, &["--raft-groups", "3"]) else { return };
     let cluster = &mounted.cluster;
-    cluster.run_ok(&["slot", "balance", "off"]);
+    cluster.run_ok(&["cluster", "slot", "balance", "off"]);
     cluster.run_ok(&["trash", "set", "/", "0"]);
     for group in ["1", "2", "3"] {
         fs::create_dir(mounted.path(group)).expect("mkdir");
-        cluster.run_ok(&["slot", "move", &format!("/{group}"), "--to", group]);
+        cluster.run_ok(&["cluster", "slot", "move", &format!("/{group}"), "--to", group]);
     }
-    let slices = |path: &str| cluster.json(&["file", "info", path])["slices"].take();
+    let slices = |path: &str| cluster.json(&["file", "show", path])["slices"].take();
     let wait_for_bytes = |bytes: u32| {
         let status =
             || serde_json::from_slice(&cluster.run(&["status", "--json"]).stdout).unwrap_or_default();
@@ -28,7 +28,7 @@ fn a_copy_in_another_group_shares_the_data_and_outlives_its_source() {
     };
     let data = Vec::from_iter((0..BYTES / 4).flat_map(u32::to_le_bytes));
     fs::write(mounted.path("1/file"), &data).expect("write");
-    let extents = |path: &str| cluster.json(&["file", "info", path])["extents"].take();
+    let extents = |path: &str| cluster.json(&["file", "show", path])["extents"].take();
     mounted.shell("sync 1/file");
     let original = extents("/1/file");
     assert!(original.is_array(), "{original}");
@@ -38,11 +38,14 @@ fn a_copy_in_another_group_shares_the_data_and_outlives_its_source() {
     mounted.shell("head -c 1M /dev/urandom > 1/marker && sync 1/marker && rm 1/marker");
     assert_eq!(extents("/3/file"), original);
     wait_for_bytes(BYTES);
-    assert_eq!(cluster.json(&["slot", "move", "/1", "--to", "2"])["moved"].as_array().map(Vec::len), Some(1));
+    assert_eq!(
+        cluster.json(&["cluster", "slot", "move", "/1", "--to", "2"])["moved"].as_array().map(Vec::len),
+        Some(1)
+    );
 
     // The lender moves the parts.
     let server = slices("/3/file")[0]["parts"][0]["server"].to_string();
-    cluster.run_ok(&["node", "drain", &server, "--wait"]);
+    cluster.run_ok(&["disk", "drain", &server, "--wait"]);
     assert_ne!(slices("/3/file")[0]["parts"][0]["server"].to_string(), server);
     let other = ExtraMount::start(cluster, &[]);
     assert!(fs::read(other.point.path().join("3/file")).expect("read") == data);

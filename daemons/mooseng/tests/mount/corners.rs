@@ -143,7 +143,7 @@ const ORDINARY_USER: &str = r#"
     exec 3<ready
     grep -m1 mounted <&3 | grep -q "^mounted at" || { echo "up has not mounted" >&2; exit 1; }
     (cd mooseng-data/mount; git init -q; echo hello >file; git add file; git -c user.name=a -c user.email=a@b commit -qm a)
-    token=$(mooseng access grant own / rw --metadata 127.0.0.1:$1 | grep -o "mooseng1[.][^ ]*")
+    token=$(mooseng export create own / rw --metadata 127.0.0.1:$1 | grep -o "mooseng1[.][^ ]*")
     mkdir second; mooseng mount $token second --background --log-file second.log >/dev/null
     git -C second show HEAD:file
     ls .config/mooseng/mount.pem

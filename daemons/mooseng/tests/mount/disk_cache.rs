@@ -1,4 +1,4 @@
-//! `--cache-dir` and `mooseng cache`.
+//! `--cache-dir` and `mooseng file cache`.
 
 use super::{ExtraMount, Mounted};
 use crate::binary::{self, failure, run, stdout};
@@ -8,7 +8,8 @@ use serde_json::Value;
 const BYTES: u64 = 9 << 20;
 
 fn cache(action: &str, mount: &ExtraMount) -> Value {
-    serde_json::from_str(&stdout(run(&["cache", action, mount.point.as_str(), "--json"]))).expect("JSON")
+    serde_json::from_str(&stdout(run(&["file", "cache", action, mount.point.as_str(), "--json"])))
+        .expect("JSON")
 }
 
 #[test]
@@ -33,13 +34,13 @@ fn a_disk_cache_outlives_its_mount_and_never_fails_a_read() {
         mount.point.as_str()
     ));
     assert!(refusal.contains("file: Permission denied"), "{refusal}");
-    let status = cache("status", &mount);
+    let status = cache("show", &mount);
     assert_eq!(status["cached_bytes"], BYTES);
     // A busy machine can make the disk too slow, which counts as an error.
     assert!(status["cache"]["miss_bytes"] == 0 || status["cache"]["errors"] != 0, "{status}");
     mounted.shell(&format!("shred -n1 -s5000 {directory}/*/ranges/*"));
     compare(&mount);
-    assert_ne!(cache("status", &mount)["cache"]["errors"], 0);
+    assert_ne!(cache("show", &mount)["cache"]["errors"], 0);
     drop(mount);
 
     let mount = start();
@@ -55,8 +56,8 @@ fn a_disk_cache_outlives_its_mount_and_never_fails_a_read() {
     mounted.shell(&format!("chown 1 {directory}/*"));
     let mount = start();
     compare(&mount);
-    assert_eq!(cache("status", &mount)["cache"]["bytes"], 0);
-    let (_, line) = failure(run(&["cache", "status", mounted.point.as_str()]));
+    assert_eq!(cache("show", &mount)["cache"]["bytes"], 0);
+    let (_, line) = failure(run(&["file", "cache", "show", mounted.point.as_str()]));
     assert!(line.contains("has no disk cache"), "{line}");
     drop(mount);
     mounted.stop();

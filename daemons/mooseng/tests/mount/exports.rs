@@ -35,7 +35,7 @@ impl Laptop {
     /// Grants an export, and mounts it with the command that the grant prints.
     fn start(mounted: &Mounted, grant: &str) -> Self {
         let laptop = Self::new();
-        let arguments: Vec<&str> = ["access", "grant"].into_iter().chain(grant.split(' ')).collect();
+        let arguments: Vec<&str> = ["export", "create"].into_iter().chain(grant.split(' ')).collect();
         let printed = mounted.cluster.run_ok(&arguments);
         let token = printed.split(' ').find(|word| word.starts_with("mooseng1.")).expect("a token");
         // This attempt uses the token, and then cannot listen.
@@ -118,13 +118,13 @@ fn confine_and_revoke(mounted: Mounted) {
     a_partial_copy_shows_only_its_range(&mounted, &laptop);
     all_users_are_squashed(&mounted);
     denied_operations_fail(&mounted);
-    let listed = &mounted.cluster.json(&["access", "ls"])[0];
+    let listed = &mounted.cluster.json(&["export", "ls"])[0];
     assert_eq!((&listed["name"], &listed["path"]), (&"laptop".into(), &"/home/anna".into()));
     let principal = listed["principal"].as_str().expect("a principal");
-    assert!(mounted.cluster.run_ok(&["session", "ls"]).contains(principal));
+    assert!(mounted.cluster.run_ok(&["cluster", "session", "ls"]).contains(principal));
 
-    mounted.cluster.run_ok(&["access", "revoke", "laptop"]);
-    assert!(!mounted.cluster.run_ok(&["session", "ls"]).contains(principal));
+    mounted.cluster.run_ok(&["export", "rm", "laptop"]);
+    assert!(!mounted.cluster.run_ok(&["cluster", "session", "ls"]).contains(principal));
     let again = Laptop::start(&mounted, "laptop /home/anna");
     wait_until("reads fail with EACCES", || errno(fs::read(laptop.path("photos/cat"))) == Some(13));
     assert_eq!(errno(fs::write(laptop.path("late"), "")), Some(13), "EACCES");
@@ -137,17 +137,16 @@ fn confine_and_revoke(mounted: Mounted) {
 
 /// The mount is soft, so that the test ends if it takes the refusals for an outage.
 fn a_revoked_operator_is_refused(mounted: &Mounted) {
-    let (laptop, printed) =
-        (Laptop::new(), mounted.cluster.run_ok(&["credential", "token", "operator/anna"]));
+    let (laptop, printed) = (Laptop::new(), mounted.cluster.run_ok(&["token", "create", "operator/anna"]));
     let token = printed.split_whitespace().find(|word| word.starts_with("mooseng1.")).expect("a token");
     let file = format!("{}/anna.pem", laptop.files.as_str());
-    stdout(mooseng(&["credential", "fetch", token, "--out", &file]).output().expect("the binary starts"));
+    stdout(mooseng(&["token", "redeem", token, "--out", &file]).output().expect("the binary starts"));
     let source = format!("{}:/box", mounted.cluster.addresses());
     stdout(laptop.mount(&[&source, "--background", "--credential", &file, "--soft"], 0));
     let path = laptop.path("late");
     let change = || fs::create_dir(&path).and_then(|()| fs::remove_dir(&path));
     change().expect("the operator is admitted");
-    mounted.cluster.run_ok(&["credential", "revoke", "operator/anna", "--yes"]);
+    mounted.cluster.run_ok(&["security", "credential", "revoke", "operator/anna", "--yes"]);
     wait_until("changes fail with EACCES", || errno(change()) == Some(13));
 }
 
@@ -207,7 +206,7 @@ fn denied_operations_fail(mounted: &Mounted) {
     mounted.shell("mkdir -p box/empty; echo old > box/old");
     let options = "rw squash=none deny=unlink:rmdir:move:read:truncate";
     let scanner = Laptop::start(mounted, &format!("scanner /box {options}"));
-    assert!(mounted.cluster.run_ok(&["access", "ls"]).contains(options));
+    assert!(mounted.cluster.run_ok(&["export", "ls"]).contains(options));
     let path = |name| scanner.path(name);
     fs::write(path("new"), "new").expect("write");
     fs::rename(path("new"), path("scan")).expect("rename");
@@ -337,11 +336,11 @@ fn status_names_a_file_with_false_parts() {
                 .await;
         }
     });
-    let listed = || mounted.cluster.run_ok(&["file", "ls", "--incomplete"]);
+    let listed = || mounted.cluster.run_ok(&["file", "find", "--incomplete"]);
     wait_until("the leader finds both files", || listed().lines().count() == 2);
     let status = || String::from_utf8(mounted.cluster.run(&["status"]).stdout).expect("UTF-8");
     wait_until("`status` names one", || status().contains("/box/"));
-    mounted.cluster.run_ok(&["access", "revoke", "laptop"]);
+    mounted.cluster.run_ok(&["export", "rm", "laptop"]);
     mounted.shell("rm box/absent box/short; sync box");
     mounted.cluster.run_ok(&["trash", "purge", "/box"]);
     wait_until("no slice lacks parts", || status().contains(" 0 unreadable") && listed().is_empty());
@@ -354,13 +353,14 @@ fn an_operator_lists_the_valid_tokens_and_credentials() {
     let Some(mounted) = Mounted::start("an_operator_lists_the_valid_tokens_and_credentials") else { return };
     let cluster = &mounted.cluster;
     let laptop = Laptop::start(&mounted, "laptop /");
-    cluster.run_ok(&["credential", "token", "reader/grafana"]);
-    let listed = cluster.json(&["credential", "ls"]);
+    cluster.run_ok(&["token", "create", "reader/grafana"]);
+    let listed = cluster.json(&["token", "ls"]);
     // `up` also creates a sign-in for the console, at a time of its own.
     let tokens = listed["tokens"].as_array().expect("a list");
     let tokens: Vec<_> = tokens.iter().filter(|one| one["admits"] != "a sign-in of operator/admin").collect();
     let [token] = tokens[..] else { panic!("{listed}") };
     assert!(token["admits"] == "reader/grafana" && token["uses_left"] == 1, "{token}");
+    let listed = cluster.json(&["security", "credential", "ls"]);
     let credentials = listed["credentials"].as_array().expect("a list");
     let clients: Vec<_> = credentials.iter().filter(|one| one["host"].is_null()).collect();
     assert!(
@@ -368,9 +368,9 @@ fn an_operator_lists_the_valid_tokens_and_credentials() {
         "{listed}"
     );
     drop(laptop);
-    cluster.run_ok(&["node", "token", "--revoke", token["id"].as_str().expect("an ID")]);
-    cluster.run_ok(&["access", "revoke", "laptop"]);
-    let text = cluster.run_ok(&["credential", "ls"]);
+    cluster.run_ok(&["token", "rm", token["id"].as_str().expect("an ID")]);
+    cluster.run_ok(&["export", "rm", "laptop"]);
+    let text = cluster.run_ok(&["security", "credential", "ls"]) + &cluster.run_ok(&["token", "ls"]);
     assert!(text.contains("meta/1") && !text.contains("grafana") && !text.contains("laptop"), "{text}");
     mounted.stop();
 }
@@ -384,11 +384,11 @@ fn commands_take_the_credential_of_an_export() {
     let run = |line: &str| {
         mounted.cluster.run(&Vec::from_iter(line.split(' ').chain(["--credential", &credential])))
     };
-    wait_until("`du` counts the file", || stdout(run("du /home/anna --json")).contains("200000"));
-    assert!(stdout(run("file info -v /home/anna/file")).contains("2 parts alive"));
-    stdout(run("ns mkdir -p /home/anna/a/b"));
+    wait_until("`du` counts the file", || stdout(run("file du /home/anna --json")).contains("200000"));
+    assert!(stdout(run("file show -v /home/anna/file")).contains("2 parts alive"));
+    stdout(run("debug ns mkdir -p /home/anna/a/b"));
     assert!(mounted.path("home/anna/a/b").is_dir());
-    for outside in ["du /home", "ns mkdir /other"] {
+    for outside in ["file du /home", "debug ns mkdir /other"] {
         assert!(failure(run(outside)).1.contains("is outside this credential's export"), "{outside}");
     }
     let (code, line) = failure(run("status"));
@@ -401,7 +401,7 @@ fn commands_take_the_credential_of_an_export() {
 fn a_mount_from_a_token_stays_in_the_foreground() {
     let Some(mounted) = Mounted::start("a_mount_from_a_token_stays_in_the_foreground") else { return };
     mounted.shell("touch file");
-    let printed = mounted.cluster.run_ok(&["access", "grant", "laptop", "/"]);
+    let printed = mounted.cluster.run_ok(&["export", "create", "laptop", "/"]);
     let token = printed.split(' ').find(|word| word.starts_with("mooseng1.")).expect("a token");
     let laptop = Laptop::new();
     let mut process = KillOnDrop(laptop.command(&[token], 0).spawn().expect("the binary starts"));

@@ -22,11 +22,11 @@ fn mount_and_umount_work_as_for_any_file_system() {
         return;
     }
     let cluster = Cluster::start();
-    cluster.run_ok(&["ns", "mkdir", "-p", "/home/anna/photos"]);
+    cluster.run_ok(&["debug", "ns", "mkdir", "-p", "/home/anna/photos"]);
     let host = MountNamespace::create();
     host.shell(&format!(
         "mkdir all anna reader later other; printf '{FSTAB}' > /etc/fstab
-         printf '[mount]\nmeta = \"{}\"\nstate = \"/run/state\"\n' > /etc/mooseng/node.toml",
+         printf '[mount]\nmeta = \"{}\"\nstate = \"/run/state\"\n' > /etc/mooseng/host.toml",
         cluster.addresses()
     ));
     each_line_is_mounted_once(&host);
@@ -145,7 +145,7 @@ fn remount_changes_options(host: &MountNamespace) {
 fn sources_and_flags_are_understood(host: &MountNamespace, cluster: &Cluster) {
     let servers = cluster.addresses();
     // Nothing below may depend on the default file.
-    host.shell("mv /etc/mooseng/node.toml /etc/mooseng/moved.toml");
+    host.shell("mv /etc/mooseng/host.toml /etc/mooseng/moved.toml");
     for command in [
         format!("mount -t mooseng {servers}:/home other"),
         format!("mount -n -t mooseng -o meta={servers},soft,timeo=2m mooseng:/home other"),
@@ -154,7 +154,7 @@ fn sources_and_flags_are_understood(host: &MountNamespace, cluster: &Cluster) {
     ] {
         assert_eq!(host.shell(&format!("{command}; ls other; umount other")), "anna\n");
     }
-    host.shell("mv /etc/mooseng/moved.toml /etc/mooseng/node.toml");
+    host.shell("mv /etc/mooseng/moved.toml /etc/mooseng/host.toml");
     assert_eq!(host.shell("mount -fv later; ls later"), "mooseng:/home would be mounted at /mnt/later\n");
     assert_eq!(host.shell("mount -v later; ls later"), "mooseng:/home is mounted at /mnt/later\nanna\n");
     kill_process(host.processes_with("/mnt/later")[0], Signal::KILL).expect("kill");

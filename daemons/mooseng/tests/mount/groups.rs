@@ -12,7 +12,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-pub(super) const OPTIONS: [&str; 4] = ["--groups", "4", "--remote-directories", "100"];
+pub(super) const OPTIONS: [&str; 4] = ["--raft-groups", "4", "--remote-directories", "100"];
 /// One more than a file has copies, so that one can be drained.
 const CHUNKS: u32 = 3;
 
@@ -37,8 +37,8 @@ fn several_groups_survive_kills_and_restarts() {
 #[test]
 fn groups_are_added_while_a_mount_works() {
     let case = "groups_are_added_while_a_mount_works";
-    let Some(mounted) = Mounted::start_with(case, CHUNKS, &["--groups", "1"]) else { return };
-    let (cluster, add) = (&mounted.cluster, ["group", "add"]);
+    let Some(mounted) = Mounted::start_with(case, CHUNKS, &["--raft-groups", "1"]) else { return };
+    let (cluster, add) = (&mounted.cluster, ["cluster", "group", "create"]);
     mounted.shell("mkdir -p work/done");
     cluster.run_ok(&["quota", "set", "/work", "--soft-inodes", "5"]);
 
@@ -103,24 +103,25 @@ fn one_server_runs_several_groups_and_keeps_their_number() {
     };
     let port = free_port();
     let cluster = start(TempDir::fresh(), port, &OPTIONS);
-    cluster.run_ok(&["ns", "mkdir", "-p", "/a/b/c"]);
+    cluster.run_ok(&["debug", "ns", "mkdir", "-p", "/a/b/c"]);
     let data = cluster.stop();
     let (first, chunks) = (port.to_string(), chunk_port(port).to_string());
     let up = ["up", "--servers", "1", "--mount", "none", "--port", &first, "--chunk-port", &chunks];
-    let (_, line) = failure(binary::run(&[&up[..], &["--data", data.as_str(), "--groups", "2"]].concat()));
+    let (_, line) =
+        failure(binary::run(&[&up[..], &["--data", data.as_str(), "--raft-groups", "2"]].concat()));
     assert!(
-        line.ends_with("was created with --groups 4; omit the option, or choose another --data\n"),
+        line.ends_with("was created with --raft-groups 4; omit the option, or choose another --data\n"),
         "{line}"
     );
-    let cluster = start(data, port, &["--groups", "4"]);
-    assert_eq!(cluster.run_ok(&["ns", "ls", "/a/b"]), "c\n");
+    let cluster = start(data, port, &["--raft-groups", "4"]);
+    assert_eq!(cluster.run_ok(&["debug", "ns", "ls", "/a/b"]), "c\n");
     cluster.stop();
 }
 
 #[test]
 fn one_group_is_split_and_its_slots_move_while_programs_work() {
     let case = "one_group_is_split_and_its_slots_move_while_programs_work";
-    let Some(mounted) = Mounted::start_with(case, CHUNKS, &["--groups", "1"]) else { return };
+    let Some(mounted) = Mounted::start_with(case, CHUNKS, &["--raft-groups", "1"]) else { return };
     let (cluster, other) = (&mounted.cluster, ExtraMount::start(&mounted.cluster, &[]));
     mounted.shell("mkdir -p work/done");
     let [locked, mut orphan] =
@@ -134,22 +135,30 @@ fn one_group_is_split_and_its_slots_move_while_programs_work() {
         for (group, count) in [("1", 2_048), ("1", 1_024), ("2", 1_024)] {
             wait_for_changes();
             assert_eq!(
-                cluster.json(&["group", "split", group])["moved"].as_array().map(Vec::len),
+                cluster.json(&["cluster", "group", "split", group])["moved"].as_array().map(Vec::len),
                 Some(count)
             );
         }
         for group in ["4", "1", "3"] {
-            cluster.run_ok(&["slot", "move", "/", "/work", "/work/done", "--to", group]);
-            assert_eq!(cluster.json(&["slot", "ls", "/work"])[0]["group"].to_string(), group);
+            cluster.run_ok(&["cluster", "slot", "move", "/", "/work", "/work/done", "--to", group]);
+            assert_eq!(cluster.json(&["cluster", "slot", "ls", "/work"])[0]["group"].to_string(), group);
             wait_for_changes();
         }
-        assert_eq!(cluster.json(&["group", "remove", "3"])["removed"], true);
+        assert_eq!(cluster.json(&["cluster", "group", "rm", "3"])["removed"], true);
         wait_for_changes();
-        assert!(failure(cluster.run(&["slot", "move", "7", "--to", "3"])).1.contains("there is no group 3"));
-        assert_eq!(cluster.json(&["group", "add"])["group"], 5);
+        assert!(
+            failure(cluster.run(&["cluster", "slot", "move", "7", "--to", "3"]))
+                .1
+                .contains("there is no group 3")
+        );
+        assert_eq!(cluster.json(&["cluster", "group", "create"])["group"], 5);
     });
-    assert!(failure(cluster.run(&["slot", "move", "7", "--to", "9"])).1.contains("to: there is no group 9"));
-    assert_eq!(cluster.json(&["slot", "balance", "off"])["on"], false);
+    assert!(
+        failure(cluster.run(&["cluster", "slot", "move", "7", "--to", "9"]))
+            .1
+            .contains("to: there is no group 9")
+    );
+    assert_eq!(cluster.json(&["cluster", "slot", "balance", "off"])["on"], false);
     assert!(fs::File::open(other.point.path().join("locked")).expect("open").try_lock().is_err());
     orphan.write_all(b" open").and_then(|()| orphan.sync_all()).expect("write");
     assert_eq!(orphan.metadata().expect("stat").len(), 9);
@@ -176,7 +185,7 @@ fn a_cached_reader_sees_each_append_while_the_slot_moves() {
     std::thread::scope(|scope| {
         let moving = scope.spawn(|| {
             signal(Signal::STOP);
-            let moved = cluster.run(&["slot", "move", "/", "--to", "2"]);
+            let moved = cluster.run(&["cluster", "slot", "move", "/", "--to", "2"]);
             signal(Signal::CONT);
             assert!(moved.status.success(), "{moved:?}");
         });
@@ -197,7 +206,9 @@ fn a_cached_reader_sees_each_append_while_the_slot_moves() {
 
 /// Waits until each group has a leader that all voters follow, and returns the groups.
 fn healthy_groups(cluster: &Cluster) -> Vec<Value> {
-    let list = || serde_json::from_slice(&cluster.run(&["group", "ls", "--json"]).stdout).unwrap_or_default();
+    let list = || {
+        serde_json::from_slice(&cluster.run(&["cluster", "group", "ls", "--json"]).stdout).unwrap_or_default()
+    };
     let are_healthy = |groups: &Vec<Value>| {
         let is_healthy = |group: &Value| {
             group["state"] == "healthy" && group["voters"] == SERVERS && group["runs_on"][0]["voter"] == true
@@ -209,9 +220,12 @@ fn healthy_groups(cluster: &Cluster) -> Vec<Value> {
 
 fn commands_show_the_groups(cluster: &Cluster) {
     assert!(healthy_groups(cluster).iter().all(|group| group["slots"] == 1_024));
-    let owned = cluster.json(&["slot", "ls"]);
-    let found = cluster.json(&["slot", "ls", "/", "/work", "/work/done"]);
-    assert_eq!(cluster.json(&["slot", "ls", &found[1]["slot"].to_string()])[0]["group"], found[1]["group"]);
+    let owned = cluster.json(&["cluster", "slot", "ls"]);
+    let found = cluster.json(&["cluster", "slot", "ls", "/", "/work", "/work/done"]);
+    assert_eq!(
+        cluster.json(&["cluster", "slot", "ls", &found[1]["slot"].to_string()])[0]["group"],
+        found[1]["group"]
+    );
     let groups = [0, 1, 2].map(|index| {
         let group = found[index]["group"].as_u64().expect("a number");
         assert!(
@@ -226,17 +240,21 @@ fn commands_show_the_groups(cluster: &Cluster) {
         || cluster.status_text(),
         |text| text.contains("4 of 4 have a leader"),
     );
-    assert_eq!(cluster.json(&["upgrade", "status"])["level"], 1);
+    assert_eq!(cluster.json(&["cluster", "upgrade", "show"])["level"], 1);
 }
 
 fn a_drain_covers_all_groups(cluster: &Cluster) {
     let status =
         wait_for("the cluster is healthy", || cluster.status(), |status| status["health"] == "HEALTHY");
     let number = status["chunk_servers"][0]["server"].to_string();
-    assert!(cluster.run_ok(&["node", "ls"]).contains(&number));
-    assert!(cluster.run_ok(&["node", "drain", &number, "--wait"]).contains("is drained"));
-    cluster.run_ok(&["node", "drain", &number, "--cancel"]);
-    wait_for("fsck is clean", || cluster.run(&["fsck", "--verify"]), |output| output.status.success());
+    assert!(cluster.run_ok(&["host", "ls"]).contains(&number));
+    assert!(cluster.run_ok(&["disk", "drain", &number, "--wait"]).contains("is drained"));
+    cluster.run_ok(&["disk", "drain", &number, "--cancel"]);
+    wait_for(
+        "fsck is clean",
+        || cluster.run(&["cluster", "fsck", "--verify"]),
+        |output| output.status.success(),
+    );
 }
 
 fn contents(round: usize) -> String {
@@ -308,8 +326,14 @@ fn check(mounted: &Mounted, point: &Path, rounds: usize) {
             healthy_groups(&mounted.cluster).iter().filter_map(|group| group["inodes"].as_u64()).sum();
         [space.f_files - space.f_ffree, listed]
     };
-    wait_for("`df` and `group ls` count all inodes", inodes, |counts| *counts == [3 + 2 * rounds as u64; 2]);
+    wait_for("`df` and `cluster group ls` count all inodes", inodes, |counts| {
+        *counts == [3 + 2 * rounds as u64; 2]
+    });
     let bytes: usize = (0..rounds).map(|round| 2 * contents(round).len()).sum();
     let expected = serde_json::json!({ "path": "/work", "files": 2 * rounds, "directories": 1 + rounds, "bytes": bytes });
-    wait_for("`du` counts all groups", || mounted.cluster.json(&["du", "/work"]), |shown| *shown == expected);
+    wait_for(
+        "`du` counts all groups",
+        || mounted.cluster.json(&["file", "du", "/work"]),
+        |shown| *shown == expected,
+    );
 }

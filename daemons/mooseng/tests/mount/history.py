@@ -99,7 +99,7 @@ def views():
     # Two paths lead to this directory of the snapshot.
     inner = TREE.absolute() / ".mooseng/snapshots/one"
     assert shell(f"cd {SNAPSHOT}/tree; test -d {inner}; env pwd -P").endswith("one/tree\n")
-    operate("ns mkdir /shared/real/.mooseng")
+    operate("debug ns mkdir /shared/real/.mooseng")
     assert os.listdir("shared/real/.mooseng") == []
     os.rmdir("shared/real/.mooseng")
 

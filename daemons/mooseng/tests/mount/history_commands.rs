@@ -53,7 +53,7 @@ fn wrong_input_gets_one_line(mounted: &Mounted) {
     for (line, code, phrase) in [
         ("trash set /home 7", 2, "retention: `7` has no unit"),
         ("trash set /db/table 7d", 1, "/db/table: not a directory"),
-        ("trash purge /typo", 1, "/typo: not in the trash"),
+        ("trash purge /typo --yes", 1, "/typo: not in the trash"),
         ("trash ls /typo", 1, "/typo: no such"),
         ("snapshot create /db a/b", 2, "without `/`"),
         ("snapshot create /db monday", 1, "name: "),
@@ -81,7 +81,7 @@ fn one_name_is_purged_alone(mounted: &Mounted) {
 }
 
 fn a_purge_stays_in_its_tree(mounted: &Mounted) {
-    let retentions = || ["/home", "/home/anna/src"].map(|path| ok(mounted, &format!("trash get {path}")));
+    let retentions = || ["/home", "/home/anna/src"].map(|path| ok(mounted, &format!("trash show {path}")));
     ok(mounted, "trash set MOUNT/home 0");
     assert_eq!(retentions(), ["0\n", "1d\n"]);
     ok(mounted, "trash set /home 7d -r");

@@ -1,4 +1,4 @@
-//! `file holders`, `session show` and `file which`, and what keeps a file open.
+//! `file holders`, `cluster session show` and `file find`, and what keeps a file open.
 
 use super::{ExtraMount, Mounted, pause, resume};
 use crate::binary::{failure, run};
@@ -18,7 +18,7 @@ fn start(directory: &Path, script: &str) -> KillOnDrop {
 
 fn session(mounted: &Mounted, point: &str) -> Value {
     let find = || {
-        let all = mounted.cluster.json(&["session", "ls"]);
+        let all = mounted.cluster.json(&["cluster", "session", "ls"]);
         all.as_array()?.iter().find(|one| one["mount_point"] == point).cloned()
     };
     wait_for("the mount is listed", find, Option::is_some).expect("a session")
@@ -66,7 +66,7 @@ fn closed_files_are_not_counted(mounted: &Mounted) {
     let program = start(reader.point.path(), "exec sleep 1d < $M/a/xaa");
     let number = expect(1)["session"].to_string();
     wait_for("the file is open", holders, |list| has(list, point, "open for reading", "/a/xaa"));
-    let show = || mounted.cluster.run_ok(&["session", "show", &number]);
+    let show = || mounted.cluster.run_ok(&["cluster", "session", "show", &number]);
     wait_for("only that file is listed", show, |text| {
         text.contains(" /a/xaa\n") && text.matches(" /a/x").count() == 1
     });
@@ -87,7 +87,11 @@ fn locks_and_their_waiters_are_listed(mounted: &Mounted, path: &str) {
         |list: &Value| holds(list) && has(list, other.point.as_str(), "waits for an exclusive", path);
     wait_for("the waiter is listed", holders, has_both);
     let number = session(mounted, mounted.point.as_str())["session"].to_string();
-    wait_for("the session shows both", || mounted.cluster.json(&["session", "show", &number]), has_both);
+    wait_for(
+        "the session shows both",
+        || mounted.cluster.json(&["cluster", "session", "show", &number]),
+        has_both,
+    );
     drop(holder);
     wait_for("the lock moves on", holders, |list| {
         !holds(list) && has(list, other.point.as_str(), "holds", path)
@@ -158,14 +162,14 @@ fn ids_lead_to_paths(mounted: &Mounted) {
     fs::copy(mounted.path("a/b/data"), mounted.path("a/copy")).expect("copy");
     mounted.shell("sync a/copy a");
     let which = |id: &str| {
-        let mut paths = Vec::from_iter(cluster.run_ok(&["file", "which", id]).lines().map(str::to_owned));
+        let mut paths = Vec::from_iter(cluster.run_ok(&["file", "find", id]).lines().map(str::to_owned));
         paths.sort();
         paths.join(" ")
     };
     let inode = |name: &str| fs::metadata(mounted.path(name)).expect("stat").ino().to_string();
     assert_eq!(which(&inode("a/link")), "/a/b/data /a/link /a/second");
     assert_eq!(which(&inode("a/b")), "/a/b");
-    let info = cluster.json(&["file", "info", "/a/link"]);
+    let info = cluster.json(&["file", "show", "/a/link"]);
     let slice = info["slices"][0]["slice"].as_str().expect("a slice");
     let find = format!("find {} -name '{slice}-*.part' | head -1", cluster.directory().display());
     for id in [slice, mounted.shell(&find).trim()] {
@@ -173,7 +177,7 @@ fn ids_lead_to_paths(mounted: &Mounted) {
     }
     cluster.run_ok(&["trash", "set", "-r", "/", "0"]);
     mounted.shell("rm a/b/data a/copy a/link a/second");
-    let error = || String::from_utf8_lossy(&cluster.run(&["file", "which", slice]).stderr).into_owned();
+    let error = || String::from_utf8_lossy(&cluster.run(&["file", "find", slice]).stderr).into_owned();
     wait_for("the slice is unused", error, |line| line.contains("its data were removed"));
 }
 
@@ -196,7 +200,7 @@ fn only_a_live_program_keeps_an_unreadable_file_and_its_mount_is_named() {
     let confirm =
         || run(&["cluster", "confirm", "--yes", "--timeout", "5s", "--metadata", &cluster.addresses()]);
     let refusal = wait_for("it refuses", || failure(confirm()).1, |line| line.contains("reports errors"));
-    let which = cluster.run(&["file", "which", &inode]);
+    let which = cluster.run(&["file", "find", &inode]);
     drop(cat);
     wait_for("the file is closed", || session(&mounted, point), |one| one["open_files"] == 0);
     wait_until("the cluster is confirmed", || confirm().status.success());

@@ -567,12 +567,12 @@ fn write_coded(mounted: &Mounted, bytes: &[u8]) {
     let line = String::from_utf8_lossy(&wide.stderr).into_owned();
     assert!(line.starts_with("mooseng: class: ec=8+3 has 11 parts"), "{line}");
     fs::write(mounted.path("coded/file"), bytes).expect("write");
-    let slice = || mounted.cluster.json(&["file", "info", "/coded/file"])["slices"][0].take();
+    let slice = || mounted.cluster.json(&["file", "show", "/coded/file"])["slices"][0].take();
     assert_eq!(slice()["class"], "ec=3+2");
     // If a server was too slow to store its part, wait for the repair.
     wait_for("all parts are alive", slice, |slice| slice["parts_alive"] == 5);
-    let text = || mounted.cluster.run_ok(&["file", "info", "-v", "/coded/file"]);
-    wait_for("`file info` shows them", text, |text| text.contains("ec=3+2; 5 parts alive, 3 needed"));
+    let text = || mounted.cluster.run_ok(&["file", "show", "-v", "/coded/file"]);
+    wait_for("`file show` shows them", text, |text| text.contains("ec=3+2; 5 parts alive, 3 needed"));
 }
 
 fn chunk_servers_are_lost_and_come_back(mounted: &Mounted) {

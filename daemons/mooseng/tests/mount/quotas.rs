@@ -1,4 +1,4 @@
-//! `mooseng du` against GNU du and find, and quotas as programs meet them.
+//! `mooseng file du` against GNU du and find, and quotas as programs meet them.
 
 use super::{ExtraMount, Mounted, errno};
 use crate::binary::failure;
@@ -18,7 +18,7 @@ const REFUSED: &str = r#"refused() { if out=$(LC_ALL=C "$@" 2>&1); then echo "$*
 #[track_caller]
 fn assert_shows<T: PartialEq<U> + Debug, U: Debug>(mounted: &Mounted, read: impl Fn() -> T, expected: U) {
     let first = read();
-    if mounted.cluster.json(&["group", "ls"])[1].is_null() {
+    if mounted.cluster.json(&["cluster", "group", "ls"])[1].is_null() {
         return assert_eq!(first, expected);
     }
     wait_for("the groups have exchanged their totals", read, |shown| *shown == expected);
@@ -34,10 +34,10 @@ pub(super) fn totals_match_du_and_find(mounted: &Mounted) {
     let counted: Vec<u64> = counted.lines().map(|line| line.parse().expect("a number")).collect();
     let expected =
         json!({ "path": "/tree", "files": counted[0], "directories": counted[1], "bytes": counted[2] });
-    assert_shows(mounted, || mounted.cluster.json(&["du", "/tree"]), expected);
+    assert_shows(mounted, || mounted.cluster.json(&["file", "du", "/tree"]), expected);
     assert_shows(
         mounted,
-        || mounted.cluster.run_ok(&["du", "/tree"]),
+        || mounted.cluster.run_ok(&["file", "du", "/tree"]),
         "FILES  DIRECTORIES  SIZE     PATH\n5      4            1.0 EiB  /tree\n",
     );
     mounted.shell("rm -r tree");

@@ -1,4 +1,4 @@
-//! `mooseng report`: what its archive has, and what it must not have.
+//! `mooseng debug report`: what its archive has, and what it must not have.
 
 use super::{ExtraMount, Mounted, pause, resume};
 use crate::binary::{failure, run, stdout};
@@ -16,7 +16,8 @@ fn report(mounted: &Mounted, options: &[&str]) -> BTreeMap<String, String> {
     let directory = TempDir::fresh();
     let archive = format!("{}/report.tar.gz", directory.as_str());
     let servers = mounted.cluster.addresses();
-    let command = [&["report", &archive, "--metadata", &servers, "--timeout", "5s"], options].concat();
+    let command =
+        [&["debug", "report", &archive, "--metadata", &servers, "--timeout", "5s"], options].concat();
     stdout(run(&command));
     assert!(failure(run(&command)).1.contains("name a new file"));
     let names =
@@ -66,7 +67,7 @@ fn a_report_has_all_servers_but_no_secret_and_no_name() {
     fail_write_back(&mounted, json.point.as_str(), "mount.json.log");
     drop(json);
 
-    let granted = cluster.run_ok(&["access", "grant", "laptop", &format!("/{MARK}")]);
+    let granted = cluster.run_ok(&["export", "create", "laptop", &format!("/{MARK}")]);
     let token = granted.split_whitespace().find(|word| word.starts_with("mooseng1.")).expect("a token");
     let keys = mounted.shell(&format!("cat {data}/credentials/*.pem $(find {data} -name master.key)"));
     let mut log = fs::File::options().append(true).open(format!("{data}/meta-1.log")).expect("open");

@@ -157,7 +157,8 @@ fn a_slowed_disk_is_named(mounted: &Mounted, reports: &Reports) {
     });
     let profile = || {
         std::thread::scope(|scope| {
-            let profile = scope.spawn(|| stdout(run(&["profile", mounted.point.as_str(), "--for", "2s"])));
+            let profile = scope
+                .spawn(|| stdout(run(&["debug", "profile", mounted.point.as_str(), "--duration", "2s"])));
             while !profile.is_finished() {
                 mounted.shell(WRITE);
             }
@@ -166,7 +167,9 @@ fn a_slowed_disk_is_named(mounted: &Mounted, reports: &Reports) {
     };
     let names_disk = |line: &str| line.contains(" fsync ") && line.contains("  chunk server 102: disk ");
     println!("{}", wait_for("the profile names the disk", profile, |text| text.lines().any(names_disk)));
-    assert!(failure(run(&["profile", "/proc"])).1.starts_with("mooseng: /proc: is not a MooseNG mount"));
+    assert!(
+        failure(run(&["debug", "profile", "/proc"])).1.starts_with("mooseng: /proc: is not a MooseNG mount")
+    );
 }
 
 /// Returns the `Env` with which the console acts for a reader.

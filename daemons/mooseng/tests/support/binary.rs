@@ -33,7 +33,7 @@ pub(crate) fn mooseng(arguments: &[&str]) -> Command {
     let number =
         arguments.windows(2).find(|pair| pair[0] == "--server").and_then(|pair| pair[1].parse::<u64>().ok());
     credential(&match (arguments, number) {
-        ([role @ ("meta" | "chunk"), ..], Some(number)) => format!("{role}/{number}"),
+        (["server", role @ ("meta" | "chunk"), ..], Some(number)) => format!("{role}/{number}"),
         _ => "operator/test".to_owned(),
     });
     command.args(arguments).env("MOOSENG_CREDENTIALS", CREDENTIALS);

@@ -1,5 +1,5 @@
 {{- if .Values.servers.enabled }}
-# Kubernetes does not know which host may stop. Ask `mooseng node ok-to-stop`, and then delete its pod.
+# Kubernetes does not know which host may stop. Ask `mooseng host ok-to-stop`, and then delete its pod.
 kind: DaemonSet
 {{ include "mooseng.workload" (list . "servers" "updateStrategy: {type: OnDelete}") }}
       automountServiceAccountToken: false
@@ -12,8 +12,8 @@ kind: DaemonSet
           image: {{ .Values.image }}
           command:
             - mooseng
-            - node
-            - run
+            - server
+            - all
             - --name=$(NODE)
             - --address=$(ADDRESS)
             - --token-file=/tokens/host

@@ -1,4 +1,4 @@
-//! `mooseng audit access`: who has access now. It needs no metalogger.
+//! `mooseng security audit access`: who has access now. It needs no metalogger.
 
 use super::rows::Format;
 use crate::cli::failure::CliError;

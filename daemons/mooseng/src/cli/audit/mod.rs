@@ -1,4 +1,4 @@
-//! `mooseng audit`: searches and verifies the audit log, and prints reports.
+//! `mooseng security audit`: searches and verifies the audit log, and prints reports.
 
 mod access;
 mod report;
@@ -102,7 +102,7 @@ async fn metaloggers(
     if listed.is_empty() {
         return Err(CliError::Other(match wanted {
             Some(name) => format!("metalogger: none with a feed has the name {name:?}; see `mooseng status`"),
-            None => "no metalogger with a feed is known; start `mooseng metalogger`".to_owned(),
+            None => "no metalogger with a feed is known; start `mooseng server metalogger`".to_owned(),
         }));
     }
     let client =

@@ -1,4 +1,4 @@
-//! `mooseng audit report`: who has changed or been refused below a path in a period.
+//! `mooseng security audit report`: who has changed or been refused below a path in a period.
 
 use super::rows::Format;
 use super::search::{Period, each_event};

@@ -1,4 +1,4 @@
-//! `mooseng audit search`: prints the matching lines while a metalogger finds them.
+//! `mooseng security audit search`: prints the matching lines while a metalogger finds them.
 
 use super::rows::{Format, print_csv, visible};
 use super::{Metalogger, metaloggers};

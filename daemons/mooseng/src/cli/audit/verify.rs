@@ -1,8 +1,8 @@
-//! `mooseng audit verify`: checks the event files of each metalogger against the hashes in the root group.
+//! `mooseng security audit verify`: checks the event files of each metalogger against the hashes in the root group.
 
 use super::{Metalogger, metaloggers};
 use crate::cli::client::ClientSettings;
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, EXIT_ERROR, EXIT_UNKNOWN};
 use crate::cli::leader::Leader;
 use crate::cli::output::{count, print_line};
 use mooseng_core::calendar::utc;
@@ -31,9 +31,11 @@ pub(super) async fn run(
         verdict.map_err(|error| metalogger.failed(error))
     };
     let mut is_intact = true;
+    let mut is_complete = true;
     for metalogger in metaloggers(env, settings, wanted).await? {
         let verdict = check(&metalogger).await;
-        is_intact &= verdict.as_ref().is_ok_and(|verdict| verdict.problems.is_empty());
+        is_intact &= verdict.as_ref().ok().is_none_or(|verdict| verdict.problems.is_empty());
+        is_complete &= verdict.is_ok();
         let lines = match verdict {
             Ok(verdict) if verdict.problems.is_empty() => vec![summary(&verdict, since.is_some())],
             Ok(verdict) => verdict.problems,
@@ -46,7 +48,11 @@ pub(super) async fn run(
             .iter()
             .try_for_each(|line| print_line(format_args!("metalogger {}: {line}", metalogger.name)))?;
     }
-    if is_intact { Ok(()) } else { Err(CliError::Reported { exit_code: 1 }) }
+    match (is_intact, is_complete) {
+        (true, true) => Ok(()),
+        (true, false) => Err(CliError::Reported { exit_code: EXIT_UNKNOWN }),
+        (false, _) => Err(CliError::Reported { exit_code: EXIT_ERROR }),
+    }
 }
 
 fn summary(verdict: &Verdict, is_partial: bool) -> String {

@@ -1,7 +1,7 @@
 //! The hidden `mooseng bench fill`, which creates empty files through a session, as fast as the servers allow.
 //! The suite runs that of the measured build, which speaks that build's protocol.
 
-use crate::cli::client::{ClientSettings, SECTION, run_client};
+use crate::cli::client::{ClientSettings, run_client};
 use crate::cli::failure::CliError;
 use crate::cli::output::print_line;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
@@ -20,7 +20,7 @@ pub(super) fn command() -> Command {
     let prefix = Arg::new("prefix").required(true);
     let files = Arg::new("files").required(true).value_parser(value_parser!(u32));
     let flat = Arg::new("flat").long("flat").action(ArgAction::SetTrue).help("Fill only one directory");
-    SECTION.flags(Command::new(NAME).hide(true).args([prefix, files, flat]))
+    crate::cli::client::flags(Command::new(NAME).hide(true).args([prefix, files, flat]))
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {

@@ -1,4 +1,4 @@
-//! Follows the files of `node add-bucket`, so that a new bucket or secret needs no restart.
+//! Follows the files of `disk bucket add`, so that a new bucket or secret needs no restart.
 
 use crate::cli::host::{BucketFile, disk_files};
 use mooseng_chunk::{BucketConfig, BucketList};

@@ -1,4 +1,4 @@
-//! Gives a running chunk server the disks that the files in a directory name. `node add-disk` writes those files.
+//! Gives a running chunk server the disks that the files in a directory name. `disk add` writes those files.
 
 use crate::cli::data_directory::{has_store, reported_path};
 use crate::cli::host::{DiskFile, disk_files};

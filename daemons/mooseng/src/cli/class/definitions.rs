@@ -1,4 +1,4 @@
-//! `mooseng class define` and `ls`.
+//! `mooseng class create` and `ls`.
 
 use crate::cli::client::ClientSettings;
 use crate::cli::failure::CliError;
@@ -21,7 +21,7 @@ pub(super) struct DefineOptions {
     #[arg(required = true, value_name = "STAGE")]
     stages: Vec<String>,
     /// What `after` counts from: write or read
-    #[arg(long, value_name = "EVENT", default_value = "write")]
+    #[arg(long = "age-from", value_name = "EVENT", default_value = "write")]
     since: Since,
     /// Encrypt its data with this key instead of `default`
     #[arg(long, value_name = "NAME")]
@@ -51,7 +51,7 @@ pub(super) fn define(settings: ClientSettings, options: &DefineOptions) -> Resul
 
 fn arguments(definition: &ClassDefinition) -> String {
     let mut words = Vec::from_iter(definition.stages.iter().map(|stage| format!("'{stage}'")));
-    words.extend((definition.since == Since::Read).then(|| "--since read".to_owned()));
+    words.extend((definition.since == Since::Read).then(|| "--age-from read".to_owned()));
     words.extend(definition.key.iter().map(|key| format!("--key {key}")));
     words.join(" ")
 }

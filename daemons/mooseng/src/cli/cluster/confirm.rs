@@ -1,36 +1,37 @@
 //! `mooseng cluster confirm`: keeps the result of a restore or recovery, and so lets the cluster delete data again.
 
 use crate::cli::backup::leader_client;
-use crate::cli::client::{self, ClientSettings, run_client};
-use crate::cli::consent;
+use crate::cli::client::{parse_subcommand, run_client};
+use crate::cli::consent::Consent;
 use crate::cli::failure::CliError;
 use crate::cli::output::print_line;
-use crate::cli::restore::plan::flag;
-use clap::{ArgMatches, Command};
+
+use clap::{ArgMatches, Args};
 use mooseng_meta_server::backup;
 
 const WARNING: &str = "\
-The cluster will DELETE the data of files that it does not have. A newer backup
+The cluster will DELETE the data of files that it does not have. A newer backup \
 or a surviving server can then no longer bring those files back.";
 
-pub(super) fn command() -> Command {
-    let command = Command::new("confirm")
-        .about("Keep a restored or recovered cluster; it then deletes the data that its files do not need")
-        .arg(flag("force", "Confirm even if files cannot be read"))
-        .arg(flag("yes", "Do not ask for confirmation"))
-        .arg(flag("json", "Print JSON"));
-    client::SECTION.flags(command)
+/// Keep a restored or recovered cluster; it then deletes the data that its files do not need
+#[derive(Args)]
+pub(in crate::cli) struct ConfirmOptions {
+    /// Confirm even if files cannot be read
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    consent: Consent,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let settings = ClientSettings::read(matches)?;
-    if !matches.get_flag("yes") {
-        print_line(WARNING)?;
-        consent::confirm()?;
-    }
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, options) = parse_subcommand::<ConfirmOptions>(matches)?;
     run_client(settings, async |env, settings| {
-        backup::confirm(&mut leader_client(&env, settings), matches.get_flag("force")).await?;
-        print_line(match matches.get_flag("json") {
+        options.consent.ask(WARNING).await?;
+        backup::confirm(&mut leader_client(&env, settings), options.force).await?;
+        print_line(match options.json {
             true => r#"{"confirmed": true}"#,
             false => "confirmed; the cluster deletes unused data again, so take a new backup now",
         })

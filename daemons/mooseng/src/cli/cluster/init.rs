@@ -1,13 +1,13 @@
 //! `mooseng cluster init`: creates a cluster with a random ID and one voter. No command makes a server a voter of an
 //! existing cluster: with an emptied disk, that voter would have forgotten its votes and acknowledgements.
 
-use crate::cli::client::run_without_credential;
+use crate::cli::client::{local_command, parse, run_without_credential};
 use crate::cli::failure::CliError;
 use crate::cli::host::{self, HostFiles, HostOptions, HostPlan, TOKEN_LIFETIME};
 use crate::cli::new_store;
 use crate::cli::node::token::{JOIN, new_hosts};
 use crate::cli::output::print_line;
-use clap::{Args, value_parser};
+use clap::{ArgMatches, Args, Command, value_parser};
 use mooseng_core::identity::Principal;
 use mooseng_machine::RealEnv;
 use mooseng_meta_server::{CertificateConfig, Founding};
@@ -28,25 +28,31 @@ pub(in crate::cli) struct FirstToken {
     pub(in crate::cli) uses: u32,
 }
 
+/// Create a cluster with this computer as its first host, and print the command for further hosts
 #[derive(Args)]
-pub(super) struct InitOptions {
+struct InitOptions {
     #[command(flatten)]
     token: FirstToken,
-    /// Store file data without encryption; `mooseng key create default` turns it on later
+    /// Store file data without encryption; `mooseng security key create default` turns it on later
     #[arg(long)]
     no_encryption: bool,
     #[command(flatten)]
     host: HostOptions,
 }
 
-pub(super) fn run(options: &InitOptions) -> Result<(), CliError> {
+pub(in crate::cli) fn command() -> Command {
+    local_command::<InitOptions>()
+}
+
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let options: InitOptions = parse(matches)?;
     let files = HostFiles::new(options.host.root.as_deref())?;
     let (token, _lock) = create(&files, &options.host, options.token.uses, !options.no_encryption)?;
     run_without_credential(async |env| {
         host::start(&env, &files, &files.load()?, options.host.wait).await?;
         let hosts = new_hosts(options.token.uses, true);
         print_line(format_args!("on {hosts}, within 24 hours: {}", command_with_token(token, JOIN)))?;
-        print_line("for further hosts, run `mooseng node token`")?;
+        print_line("for further hosts, run `mooseng token create host`")?;
         files.finish()
     })
 }

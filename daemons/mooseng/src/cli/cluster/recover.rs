@@ -24,7 +24,7 @@ Changes after these times are LOST, even if they were acknowledged. If another
 server survives, answer no, run this command there with --save FILE, and name
 that file here. The other servers discard their replicas when they start.";
 
-pub(super) fn command() -> Command {
+pub(in crate::cli) fn command() -> Command {
     let about =
         "Start new groups on this stopped metadata server, after a group has lost its quorum for good";
     let hide_unused = |arg: Arg| {
@@ -38,7 +38,7 @@ pub(super) fn command() -> Command {
         .arg(plan::flag("yes", "Do not ask for confirmation"))
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let settings = settings(&SECTION, matches)?;
     let data: PathBuf = settings.get("data")?;
     let journal = journal_config(&settings)?;
@@ -94,7 +94,7 @@ fn check_not_older(matches: &ArgMatches, generation: u64) -> Result<(), CliError
         if read_info(path)?.generation < generation {
             return Err(CliError::Usage(format!(
                 "{}: this server was restored or recovered already, and the file is from before that; omit it, or \
-                 start over with `mooseng restore`",
+                 start over with `mooseng cluster restore`",
                 path.display()
             )));
         }

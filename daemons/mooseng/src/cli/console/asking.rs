@@ -41,8 +41,9 @@ async fn addresses(env: &RealEnv, settings: &ClientSettings) -> Result<Vec<Conso
         }
         sleep(env, POLL_PAUSE).await;
     }
-    let line = "no console is running; read its log, or start one with `mooseng console --data DIRECTORY`";
-    Err(CliError::Other(line.to_owned()))
+    let line =
+        "no console is running; read its log, or start one with `mooseng server console --data DIRECTORY`";
+    Err(CliError::Unanswered(line.to_owned()))
 }
 
 /// One for each console, all with the same token.

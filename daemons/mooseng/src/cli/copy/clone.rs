@@ -1,4 +1,4 @@
-//! `mooseng clone`: copies a file or a tree, which shares its data with the source.
+//! `mooseng file clone`: copies a file or a tree, which shares its data with the source.
 
 use super::path::LocalPath;
 use super::run_copier;

@@ -39,7 +39,7 @@ impl RollbackOptions {
         if !is_possible {
             return Err(problem(
                 argument,
-                "is no directory, now or in the snapshot; use `mooseng clone --snapshot`",
+                "is no directory, now or in the snapshot; use `mooseng file clone --snapshot`",
             ));
         }
         let shown = argument.display();

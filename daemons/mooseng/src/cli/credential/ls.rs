@@ -1,10 +1,12 @@
-//! `mooseng credential ls`: lists the credentials and tokens that are valid. It shows no secret.
+//! Lists the credentials and tokens that are valid. It shows no secret.
 
+use crate::cli::client::with_leader;
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::node::hosts::call;
 use crate::cli::output::{or_dash, print_line, table};
 use bytes::Bytes;
+use clap::{ArgMatches, Args};
 use mooseng_core::time::WallTime;
 use mooseng_machine::calendar::utc;
 use mooseng_net::hosts::to_hex;
@@ -17,7 +19,28 @@ const ID_BYTES: usize = 8;
 
 pub(super) async fn run(leader: &mut Leader, as_json: bool) -> Result<(), CliError> {
     let all = all(leader).await?;
-    if as_json { print_line(format_args!("{:#}", to_json(&all))) } else { print_line(to_text(&all)) }
+    if as_json {
+        return print_line(format_args!("{:#}", json!({ "credentials": to_json(&all)["credentials"] })));
+    }
+    print_line(to_text(&all).0)
+}
+
+/// List the tokens that can still be used
+#[derive(Args)]
+pub(in crate::cli) struct TokenLs {
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(in crate::cli) fn tokens(matches: &ArgMatches) -> Result<(), CliError> {
+    with_leader(matches, async |leader, TokenLs { json }| {
+        let all = page(leader, String::new()).await?;
+        if json {
+            return print_line(format_args!("{:#}", json!({ "tokens": to_json(&all)["tokens"] })));
+        }
+        print_line(to_text(&all).1)
+    })
 }
 
 pub(in crate::cli) async fn all(leader: &mut Leader) -> Result<ListIdentitiesReply, CliError> {
@@ -35,7 +58,7 @@ pub(in crate::cli) async fn all(leader: &mut Leader) -> Result<ListIdentitiesRep
 /// The hash of the token with this ID.
 pub(in crate::cli) async fn find_token(leader: &mut Leader, id: [u8; ID_BYTES]) -> Result<Bytes, CliError> {
     let mut hashes = page(leader, String::new()).await?.tokens.into_iter().map(|token| token.hash);
-    let unknown = "token: no valid one has this ID; `mooseng credential ls` lists them";
+    let unknown = "token: no valid one has this ID; `mooseng token ls` lists them";
     hashes.find(|hash| hash.starts_with(&id)).ok_or_else(|| CliError::Other(unknown.to_owned()))
 }
 
@@ -44,7 +67,8 @@ async fn page(leader: &mut Leader, after: String) -> Result<ListIdentitiesReply,
     call(leader, async |client, deadline| client.list_identities(&request, deadline).await).await
 }
 
-fn to_text(all: &ListIdentitiesReply) -> String {
+/// The table of the credentials, and that of the tokens.
+fn to_text(all: &ListIdentitiesReply) -> (String, String) {
     let credentials = all.credentials.iter().map(|one| {
         let expires = or_dash(one.expires.map(time));
         let may =
@@ -58,9 +82,9 @@ fn to_text(all: &ListIdentitiesReply) -> String {
     });
     let tokens =
         all.tokens.iter().map(|one| [id(one), one.uses_left.to_string(), time(one.expires), admits(one)]);
-    let credentials = table(["CREDENTIAL", "NODE", "EXPIRES", "EXPORT"], credentials).join("\n");
+    let credentials = table(["CREDENTIAL", "HOST", "EXPIRES", "EXPORT"], credentials).join("\n");
     let tokens = table(["TOKEN", "USES", "EXPIRES", "ADMITS"], tokens).join("\n");
-    format!("{credentials}\n\n{tokens}")
+    (credentials, tokens)
 }
 
 fn to_json(all: &ListIdentitiesReply) -> Value {

@@ -1,4 +1,4 @@
-//! The summary of `mooseng file info`. Its length follows the number of servers, not the size of the file.
+//! The summary of `mooseng file show`. Its length follows the number of servers, not the size of the file.
 
 use super::FileInfo;
 use crate::cli::ns::Namespace;

@@ -1,10 +1,10 @@
-//! `mooseng file which`: leads from the ID of an inode, a slice or a part to its paths.
+//! `mooseng file find ID`: leads from the ID of an inode, a slice or a part to its paths.
 
 use crate::cli::client::{ClientSettings, run_client};
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::output::{escaped, path_text, print_line};
-use clap::Args;
+
 use mooseng_admin::holders::{Holders, Subject};
 use mooseng_admin::paths::{Links, Paths, files_of, paths_of};
 use mooseng_core::id::{IdKind, InodeId, SliceId, Slot};
@@ -12,30 +12,20 @@ use mooseng_net::hosts::LeaderRoute;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-#[derive(Args)]
-pub(super) struct WhichOptions {
-    /// An inode number, a slice, a part, or the name of a file in a chunk server's `parts` or a mount's disk cache
-    #[arg(value_parser = Id::parse)]
-    id: Id,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
-}
-
 /// What a text can mean. Only 16 decimal digits can mean both.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct Id {
+pub(super) struct Id {
     inode: Option<InodeId>,
     slice: Option<SliceId>,
 }
 
 impl Id {
-    fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
         let word =
             text.trim().rsplit(['/', ' ']).next().unwrap_or_default().trim_end_matches([':', ',', ';', ')']);
         if word.ends_with(".segment") || word.ends_with(".table") {
             return Err(format!(
-                "`{text}` is shared by many files; `mooseng fsck --verify` names the damaged ones"
+                "`{text}` is shared by many files; `mooseng cluster fsck --verify` names the damaged ones"
             ));
         }
         let mut id = Self::parse_short(word).unwrap_or_default();
@@ -103,12 +93,12 @@ fn without_path(inode: u64) -> String {
     }
 }
 
-pub(super) fn run(settings: ClientSettings, options: &WhichOptions) -> Result<(), CliError> {
+pub(super) fn run(settings: ClientSettings, id: Id, is_json: bool) -> Result<(), CliError> {
     run_client(settings, async |env, settings| {
         let mut leader = Leader::new(&env, settings);
         let mut objects = Vec::new();
         let mut lines = Vec::new();
-        for (inode, paths) in options.id.find(leader.route()).await? {
+        for (inode, paths) in id.find(leader.route()).await? {
             let paths = Vec::from_iter(paths.iter().map(|path| path_text(path)));
             let mut object = json!({ "inode": inode.to_string(), "paths": paths });
             lines.extend(paths.iter().map(|path| escaped(path)));
@@ -120,7 +110,7 @@ pub(super) fn run(settings: ClientSettings, options: &WhichOptions) -> Result<()
             }
             objects.push(object);
         }
-        match options.json {
+        match is_json {
             true => print_line(format_args!("{:#}", Value::from(objects))),
             false => lines.iter().try_for_each(print_line),
         }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// A parser's own error would quote the secret.
-const MALFORMED: &str = "is malformed; run `mooseng node add-bucket` again";
+const MALFORMED: &str = "is malformed; run `mooseng disk bucket add` again";
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

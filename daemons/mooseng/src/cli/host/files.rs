@@ -1,7 +1,7 @@
 //! A host's files in /etc/mooseng.
 //!
 //! ```text
-//!   node.toml          the host, its metadata server, its console and its clients
+//!   host.toml          the host, its metadata server, its console and its clients
 //!   chunk.toml         its chunk server
 //!   disks/NAME.toml    one disk of that server
 //!   buckets/LABEL.toml one of its buckets, with the secret
@@ -13,7 +13,7 @@
 //!   starting           the command that wrote these files has not finished
 //! ```
 //!
-//! `node.toml` is written last. Until then no server can have run, so a command may start over.
+//! `host.toml` is written last. Until then no server can have run, so a command may start over.
 
 use super::disk_file::{DiskFile, disk_files};
 use super::options::{DiskPlan, HostPlan, with_port};
@@ -34,14 +34,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
-const NODE: &str = "node.toml";
+const HOST: &str = "host.toml";
 const CHUNK: &str = "chunk.toml";
 const STARTING: &str = "starting";
 const DATA: &str = "/var/lib/mooseng";
 
-/// Only `mooseng node` reads it.
+/// Only `mooseng host` reads it.
 pub(in crate::cli) static SECTION: Section = Section {
-    name: "node",
+    name: "host",
     keys: &[
         key("cluster", "NUMBER", None, "ID of the cluster"),
         key("number", "NUMBER", None, "The host's number"),
@@ -80,7 +80,7 @@ pub(in crate::cli) fn failure_at(path: &Path) -> impl FnOnce(io::Error) -> CliEr
 
 /// The settings file of this computer. It may not exist.
 pub(in crate::cli) fn default_settings() -> PathBuf {
-    credential::directory().join(NODE)
+    credential::directory().join(HOST)
 }
 
 /// Makes the names of a directory and its ancestors durable.
@@ -116,7 +116,7 @@ fn parse<T>(path: &Path, read: impl FnOnce(&Table) -> Option<T>) -> Result<T, Cl
     let table = fs::read_to_string(path).map_err(failure_at(path))?.parse().ok();
     table.as_ref().and_then(read).ok_or_else(|| {
         CliError::Other(format!(
-            "{}: is not from `cluster init` or `node join`; correct it, or move it away",
+            "{}: is not from `cluster init` or `host join`; correct it, or move it away",
             path.display()
         ))
     })
@@ -140,7 +140,7 @@ impl HostConfig {
 
     pub(in crate::cli) fn already_joined(&self, files: &HostFiles) -> CliError {
         CliError::Other(format!(
-            "this host is {} of cluster {}; to use it in another, remove it with `mooseng node remove`, stop its \
+            "this host is {} of cluster {}; to use it in another, remove it with `mooseng host rm`, stop its \
              servers, and delete {} and its data directories",
             self.name,
             self.cluster.0,
@@ -168,8 +168,8 @@ impl HostFiles {
         self.settings.join(name)
     }
 
-    pub(in crate::cli) fn node_settings(&self) -> PathBuf {
-        self.path(NODE)
+    pub(in crate::cli) fn host_settings(&self) -> PathBuf {
+        self.path(HOST)
     }
 
     pub(in crate::cli) fn chunk_settings(&self) -> PathBuf {
@@ -177,7 +177,7 @@ impl HostFiles {
     }
 
     pub(in crate::cli) fn settings_of(&self, role: &str) -> PathBuf {
-        if role == "chunk" { self.chunk_settings() } else { self.node_settings() }
+        if role == "chunk" { self.chunk_settings() } else { self.host_settings() }
     }
 
     /// The host and the port at which the chunk server listens, if there is one.
@@ -248,7 +248,7 @@ impl HostFiles {
     }
 
     pub(in crate::cli) fn is_member(&self) -> bool {
-        self.node_settings().exists()
+        self.host_settings().exists()
     }
 
     /// The note that an unfinished command has passed to [`Self::install`].
@@ -274,14 +274,14 @@ impl HostFiles {
     }
 
     pub(in crate::cli) fn load(&self) -> Result<HostConfig, CliError> {
-        let mut config = parse(&self.node_settings(), |table| {
+        let mut config = parse(&self.host_settings(), |table| {
             let members = table.get("client")?.get("metadata")?.as_array().filter(|all| !all.is_empty())?;
             Some(HostConfig {
-                cluster: ClusterId(text(table, "node", "cluster")?.parse().ok()?),
-                number: number(table, "node", "number")?,
-                name: text(table, "node", "name")?.to_owned(),
-                rack: text(table, "node", "rack")?.to_owned(),
-                address: text(table, "node", "address")?.to_owned(),
+                cluster: ClusterId(text(table, "host", "cluster")?.parse().ok()?),
+                number: number(table, "host", "number")?,
+                name: text(table, "host", "name")?.to_owned(),
+                rack: text(table, "host", "rack")?.to_owned(),
+                address: text(table, "host", "address")?.to_owned(),
                 has_metadata: table.contains_key("meta"),
                 members: members.iter().map(|one| one.as_str().map(Address::new)).collect::<Option<_>>()?,
                 disks: Vec::new(),
@@ -297,7 +297,7 @@ impl HostFiles {
     }
 
     pub(super) fn has_console(&self) -> bool {
-        parse(&self.node_settings(), |table| table.get("console").map(drop)).is_ok()
+        parse(&self.host_settings(), |table| table.get("console").map(drop)).is_ok()
     }
 
     /// `None` without a metadata server.
@@ -305,9 +305,9 @@ impl HostFiles {
         self.meta_setting("data").map(PathBuf::from)
     }
 
-    /// A text from the `[meta]` section of `node.toml`.
+    /// A text from the `[meta]` section of `host.toml`.
     pub(super) fn meta_setting(&self, name: &str) -> Option<String> {
-        parse(&self.node_settings(), |table| text(table, "meta", name).map(str::to_owned)).ok()
+        parse(&self.host_settings(), |table| text(table, "meta", name).map(str::to_owned)).ok()
     }
 
     pub(in crate::cli) fn save_credentials(&self, enrolment: &Enrolment) -> Result<(), CliError> {
@@ -425,10 +425,10 @@ impl HostFiles {
         self.write(STARTING, note)?;
         sync_ancestors(&self.settings)?;
         let own = [("data", path_value(&plan.meta_data)), ("listen", plan.meta_address().as_str().into())];
-        publish(&self.node_settings(), &self.node_text(&config, &own))
+        publish(&self.host_settings(), &self.host_text(&config, &own))
     }
 
-    /// Writes `node.toml` for a restored metadata server. `own` are keys of its section, and replace the usual ones.
+    /// Writes `host.toml` for a restored metadata server. `own` are keys of its section, and replace the usual ones.
     pub(in crate::cli) fn install_restored(
         &self,
         config: &HostConfig,
@@ -438,10 +438,10 @@ impl HostFiles {
             // It would take precedence, and lists the old group.
             let _ = fs::remove_file(self.members_file(true));
         }
-        publish(&self.node_settings(), &self.node_text(config, own))
+        publish(&self.host_settings(), &self.host_text(config, own))
     }
 
-    fn node_text(&self, config: &HostConfig, own: &[(&'static str, Value)]) -> String {
+    fn host_text(&self, config: &HostConfig, own: &[(&'static str, Value)]) -> String {
         let (cluster, number) =
             (Value::from(config.cluster.0.to_string()), Value::from(config.number.0 as i64));
         let saved = ("members-file", path_value(&self.members_file(config.has_metadata)));
@@ -466,7 +466,7 @@ impl HostFiles {
             credential.clone(),
         ];
         let sections = [
-            Some(section("node", &node)),
+            Some(section("host", &node)),
             config.has_metadata.then(|| section("meta", &meta)),
             config.has_metadata.then(|| section("console", &console)),
             Some(section("client", &[("metadata", config.members_value()), saved.clone(), credential])),

@@ -1,4 +1,4 @@
-//! What `cluster init` and `node join` do to this computer: they write its settings and credentials, and start its
+//! What `cluster init` and `host join` do to this computer: they write its settings and credentials, and start its
 //! servers.
 
 mod bucket_file;

@@ -5,6 +5,7 @@
 use super::files::{HostConfig, HostFiles, failure_at};
 use super::services::uses_systemd;
 use super::stores;
+use crate::cli::console::parse_time;
 use crate::cli::data_directory::has_store;
 use crate::cli::failure::CliError;
 use clap::{Args, ValueHint, value_parser};
@@ -18,6 +19,7 @@ use std::fs::{self, DirEntry};
 use std::net::{IpAddr, TcpListener, UdpSocket};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 const META_PORT: u16 = 9421;
 pub(in crate::cli) const CHUNK_PORT: u16 = 9431;
@@ -56,9 +58,9 @@ pub(in crate::cli) struct HostOptions {
     /// Use DIRECTORY/etc/mooseng and DIRECTORY/var/lib/mooseng, and leave systemd alone
     #[arg(long, value_name = "DIRECTORY", value_hint = ValueHint::DirPath)]
     pub(in crate::cli) root: Option<PathBuf>,
-    /// Without systemd, wait until the servers have been started and serve
-    #[arg(long)]
-    pub(in crate::cli) wait: bool,
+    /// Without systemd, wait until the servers have been started and serve, by default for 2m
+    #[arg(long, value_name = "TIME", require_equals = true, value_parser = parse_time)]
+    pub(in crate::cli) wait: Option<Option<Duration>>,
     /// Do not ask before using the root file system or a new directory, or before replacing a lost store
     #[arg(long)]
     pub(in crate::cli) yes: bool,
@@ -148,7 +150,7 @@ impl HostOptions {
         }
         let has_other_port = self.chunk_port != CHUNK_PORT
             && files.chunk_address().is_some_and(|(_, port)| port != self.chunk_port);
-        let paths = [files.node_settings(), files.chunk_settings(), files.disk_settings("*")];
+        let paths = [files.host_settings(), files.chunk_settings(), files.disk_settings("*")];
         let [node, chunk, disks] = paths.map(|path| path.display().to_string());
         let both = format!("{node} and {chunk}");
         let checks = [

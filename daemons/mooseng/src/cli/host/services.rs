@@ -111,9 +111,9 @@ pub(in crate::cli) async fn start(
     env: &RealEnv,
     files: &HostFiles,
     config: &HostConfig,
-    waits: bool,
+    wait: Option<Option<Duration>>,
 ) -> Result<bool, CliError> {
-    start_servers(env, files, config, &roles_to_start(files, config), waits).await
+    start_servers(env, files, config, &roles_to_start(files, config), wait).await
 }
 
 pub(in crate::cli) fn roles_to_start(files: &HostFiles, config: &HostConfig) -> Vec<&'static str> {
@@ -128,7 +128,7 @@ pub(in crate::cli) async fn start_servers(
     files: &HostFiles,
     config: &HostConfig,
     roles: &[&str],
-    waits: bool,
+    wait: Option<Option<Duration>>,
 ) -> Result<bool, CliError> {
     if uses_systemd(files) {
         if let Some(data) = files.meta_data().filter(|data| data.exists()) {
@@ -138,13 +138,17 @@ pub(in crate::cli) async fn start_servers(
     } else if !roles.is_empty() {
         print_line("systemd does not run these servers; start each of them:")?;
         for role in roles {
-            print_line(format_args!("  mooseng {role} --config {}", files.settings_of(role).display()))?;
+            print_line(format_args!(
+                "  mooseng server {role} --config {}",
+                files.settings_of(role).display()
+            ))?;
         }
-        if !waits {
+        if wait.is_none() {
             return Ok(false);
         }
     }
-    let (mut leader, end) = (leader(env, files, config)?, env.clock().now() + WAIT_MAX);
+    let (mut leader, end) =
+        (leader(env, files, config)?, env.clock().now() + wait.flatten().unwrap_or(WAIT_MAX));
     loop {
         let missing = leader_health(&mut leader).await.map(|health| find_missing(config, &health));
         let Some(why) = missing.unwrap_or_else(|error| Some(error.to_string())) else { return Ok(true) };

@@ -10,7 +10,7 @@ use mooseng_meta_state::check_file_class;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// Parses an argument of `--class`.
+/// Parses an argument of `--map-class`.
 pub(super) fn choice(text: &str) -> Result<(String, String), String> {
     let (goal, class) = text.split_once('=').ok_or("write the goal and its class, as in 3=ec=4+2")?;
     Ok((goal.to_owned(), crate::cli::class::class_text(class).map_err(|error| error.to_string())?))
@@ -63,7 +63,7 @@ impl ClassTable {
             for name in names {
                 let kind = if name.parse::<u8>().is_ok() { "goal" } else { "class" };
                 let remedy =
-                    |why: String| escaped(&format!("{kind} {name}: {why}; use --class {name}=CLASS"));
+                    |why: String| escaped(&format!("{kind} {name}: {why}; use --map-class {name}=CLASS"));
                 let choice = choices.get(name);
                 let (target_name, lost_rules) = match (choice, definitions.get(name)) {
                     (Some(choice), _) => (choice.clone(), None),

@@ -21,12 +21,12 @@ pub(super) fn grants(text: &str, source: &Path, target: &Path) -> Vec<String> {
         let path = path.display().to_string().replace('\'', r"'\''");
         let (options, lost) = options(words.next().unwrap_or_default());
         let lost = if lost.is_empty() { String::new() } else { format!("; without {}", lost.join(", ")) };
-        Some(format!("mooseng access grant mfs-{number} '{path}' {options}  # for {clients}{lost}"))
+        Some(format!("mooseng export create mfs-{number} '{path}' {options}  # for {clients}{lost}"))
     };
     (1..).zip(text.lines()).filter_map(grant).collect()
 }
 
-/// Returns the options of `access grant`, and those that it lacks.
+/// Returns the options of `export create`, and those that it lacks.
 fn options(text: &str) -> (String, Vec<&str>) {
     let mut access = "ro";
     let mut squash = "squash=root uid=999 gid=999".to_owned();
@@ -77,9 +77,9 @@ mod tests {
         assert_eq!(
             grants(text, Path::new("/photos"), Path::new("/new")),
             [
-                "mooseng access grant mfs-2 '/new' rw squash=none  # for *; without admin",
-                r"mooseng access grant mfs-5 '/new/it'\''s' ro squash=all uid=7 gid=8 deny=unlink  # for 10.0.0.0/8; without snapshot",
-                "mooseng access grant mfs-6 '/new' ro squash=root  # for *; without maproot=bo",
+                "mooseng export create mfs-2 '/new' rw squash=none  # for *; without admin",
+                r"mooseng export create mfs-5 '/new/it'\''s' ro squash=all uid=7 gid=8 deny=unlink  # for 10.0.0.0/8; without snapshot",
+                "mooseng export create mfs-6 '/new' ro squash=root  # for *; without maproot=bo",
             ]
         );
     }

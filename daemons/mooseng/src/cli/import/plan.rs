@@ -1,4 +1,4 @@
-//! `mooseng import --plan`: the space that an import needs, and what it would lose. It changes nothing.
+//! `mooseng file import --dry-run`: the space that an import needs, and what it would lose. It changes nothing.
 
 use super::classes::ClassTable;
 use super::tree::{Trees, walk};
@@ -100,7 +100,7 @@ fn losses_of_moosefs(trees: &Trees, classes: &ClassTable) -> Result<Vec<String>,
     ];
     losses.extend(classes.rows().filter_map(|row| {
         let rules = row.lost_rules.as_ref()?;
-        Some(format!("the rules of {} ({rules}); see `mooseng class define` and --class", row.source))
+        Some(format!("the rules of {} ({rules}); see `mooseng class create` and --map-class", row.source))
     }));
     losses.extend(moosefs::lost_attributes(&trees.source)?);
     let quotas = moosefs::quotas(&trees.source)?;

@@ -20,7 +20,7 @@ pub(super) struct Saved {
     pub(super) ended: Option<i64>,
     /// The source's inode that each directory of the target is a copy of, by the hash of its path.
     pub(super) directories: BTreeMap<u64, u64>,
-    /// The arguments of `--class`.
+    /// The arguments of `--map-class`.
     pub(super) choices: BTreeMap<String, String>,
 }
 

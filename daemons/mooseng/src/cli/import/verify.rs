@@ -1,4 +1,4 @@
-//! `mooseng import --verify`: compares all bytes and attributes, and changes nothing.
+//! `mooseng file import --verify`: compares all bytes and attributes, and changes nothing.
 
 use super::attributes::Attributes;
 use super::tree::{Trees, find, walk};

@@ -176,7 +176,7 @@ impl LeaderChanges {
             (false, 1..) => {
                 let slices = count(unreadable, "slice");
                 let message =
-                    format!("{slices} cannot be read; `mooseng file ls --unreadable` lists the files");
+                    format!("{slices} cannot be read; `mooseng file find --unreadable` lists the files");
                 events.push(LogEvent::new(Error, "data_unreadable", message).with("slices", unreadable));
             }
             _ => {}
@@ -242,7 +242,7 @@ mod tests {
             assert_eq!(observe(1, &members, &report), format!("chunk server 101 at c:1 is {change}"));
         }
         for (lost, repairing, repaired, expected) in [
-            (2, 9, 0, "2 slices cannot be read; `mooseng file ls --unreadable` lists the files"),
+            (2, 9, 0, "2 slices cannot be read; `mooseng file find --unreadable` lists the files"),
             (0, 9, 0, "all slices can be read again"),
             (0, 6, 3, "repair begun: 3 parts rebuilt, 6 slices left"),
             (0, 1, 9, ""),

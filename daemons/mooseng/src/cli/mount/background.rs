@@ -47,10 +47,15 @@ pub(super) fn close_inherited() {
 /// Detaches the child of `start` from its parent, terminal and working directory. Call this after mounting: an
 /// automounter blocks all other process groups at the mount point until then.
 pub(super) fn detach() -> Result<(), CliError> {
+    outlive_parent()?;
+    std::env::set_current_dir("/").map_err(failed)
+}
+
+pub(super) fn outlive_parent() -> Result<(), CliError> {
     set_parent_process_death_signal(None).map_err(failed)?;
     // Fails if the process is already a session leader, which is fine.
     let _ = setsid();
-    std::env::set_current_dir("/").map_err(failed)
+    Ok(())
 }
 
 /// Redirects standard error to syslog, or discards it if logger(1) is not installed.

@@ -11,7 +11,7 @@ pub(in super::super) use manual::manual_sections;
 
 use super::super::failure::CliError;
 use super::super::output::announce;
-use super::super::{SUBCOMMANDS, one_line, report_usage};
+use super::super::{one_line, report_usage, tree};
 use super::background;
 use super::request::MountRequest;
 use super::source::{self, MountSource};
@@ -30,7 +30,7 @@ const EXIT_MOUNT_FAILED: u8 = 32;
 pub(in crate::cli) fn is_helper_call(arguments: &[OsString]) -> bool {
     let name = arguments.first().and_then(|program| Path::new(program).file_name());
     let by_name = name.is_some_and(|name| name.as_encoded_bytes().starts_with(b"mount."));
-    let has_subcommand = || SUBCOMMANDS.iter().any(|(command, _)| arguments[1] == command().get_name());
+    let has_subcommand = || arguments[1].to_str().is_some_and(tree::is_first_word);
     by_name || arguments.get(3).is_some_and(|argument| argument == "-o") && !has_subcommand()
 }
 
@@ -125,7 +125,7 @@ mod tests {
         assert!(detected("/sbin/mount.mooseng mooseng:/ /mnt -v"));
         assert!(!detected("mooseng mount /mnt"));
         assert!(!detected("mooseng mount /mnt -o ro"));
-        assert!(!detected("mooseng ns ls -l /"));
+        assert!(!detected("mooseng debug ns ls -l /"));
         command().debug_assert();
     }
 }

@@ -25,6 +25,7 @@ pub(super) struct MountRequest {
     pub(super) settings: RoleSettings,
     pub(super) config: MountConfig,
     pub(super) timeout: Duration,
+    pub(super) keeps_trying: bool,
     pub(super) cluster: Option<ClusterId>,
     pub(super) fuse: FuseConfig,
     pub(super) directory: NsPath,
@@ -91,6 +92,7 @@ impl MountRequest {
         Ok(Self {
             config,
             timeout,
+            keeps_trying: settings.get("bg")?,
             cluster: settings.find("cluster")?,
             fuse: FuseConfig {
                 source: name,

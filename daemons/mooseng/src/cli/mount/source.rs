@@ -8,8 +8,8 @@ use mooseng_net::hosts::Token;
 use std::str::FromStr;
 
 pub(super) const HELP: &str = "A directory of the cluster. `mooseng:/PATH` takes the metadata servers from the settings, \
-                               by default those in /etc/mooseng/node.toml. `HOST[:PORT],…:/PATH` names them. `-`, @FILE and env:NAME \
-    read a token from `mooseng access grant`, save a credential and the servers, and mount its export";
+                               by default those in /etc/mooseng/host.toml. `HOST[:PORT],…:/PATH` names them. `-`, @FILE and env:NAME \
+    read a token from `mooseng export create`, save a credential and the servers, and mount its export";
 /// Stands for the metadata servers of the settings.
 const CONFIGURED: &str = "mooseng";
 const DEFAULT_PORT: u16 = 9421;

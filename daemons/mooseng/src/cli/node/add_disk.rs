@@ -1,13 +1,16 @@
-//! `mooseng node add-disk`: gives this host's chunk server more disks, or replaces a lost store. Nothing restarts.
+//! `mooseng disk add`: gives this host's chunk server more disks, or replaces a lost store. Nothing restarts.
 
 use super::hosts::leader_health;
+use crate::cli::client::parse_subcommand;
 use crate::cli::client::run_without_credential;
+use crate::cli::console::parse_time;
 use crate::cli::failure::CliError;
 use crate::cli::host::{
     self, CHUNK_PORT, DiskFile, DiskPlan, HostConfig, HostFiles, check_empty, check_port, check_usable,
     stores,
 };
 use crate::cli::output::print_line;
+use clap::ArgMatches;
 use clap::{Args, ValueHint, value_parser};
 use mooseng_core::env::Address;
 use mooseng_core::id::ServerId;
@@ -17,8 +20,9 @@ use mooseng_storage::Role;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+/// Give this host more disks, or replace a lost one; no server restarts
 #[derive(Args)]
-pub(super) struct AddDiskOptions {
+pub(in crate::cli) struct AddDiskOptions {
     /// An empty directory on each disk. The default name is its last component
     #[arg(required = true, value_name = "[NAME=]DIRECTORY", value_hint = ValueHint::DirPath)]
     disks: Vec<String>,
@@ -28,22 +32,24 @@ pub(super) struct AddDiskOptions {
     /// Port of the chunk server, if this host has none yet [default: 9431]
     #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u16).range(1..))]
     port: Option<u16>,
-    /// As for `node join`
+    /// As for `host join`
     #[arg(long, value_name = "DIRECTORY", value_hint = ValueHint::DirPath)]
     root: Option<PathBuf>,
-    /// Without systemd, wait until the server has been started and serves
-    #[arg(long)]
-    wait: bool,
+    /// Without systemd, wait until the server has been started and serves, by default for 2m
+    #[arg(long, value_name = "TIME", require_equals = true, value_parser = parse_time)]
+    wait: Option<Option<Duration>>,
     /// Do not ask before using the root file system or a new directory, or before replacing a lost store
     #[arg(long)]
     yes: bool,
 }
 
-pub(super) fn run(options: &AddDiskOptions, timeout: Duration) -> Result<(), CliError> {
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, options) = &parse_subcommand::<AddDiskOptions>(matches)?;
+    let timeout = settings.timeout;
     let files = HostFiles::new(options.root.as_deref())?;
     if !files.is_member() {
         return Err(CliError::Other(
-            "this computer is no host of a cluster; run `mooseng node join` first".to_owned(),
+            "this computer is no host of a cluster; run `mooseng host join` first".to_owned(),
         ));
     }
     let (_lock, mut config) = (files.lock()?, files.load()?);

@@ -1,7 +1,7 @@
-//! `mooseng node add-bucket` and `remove-bucket`: let this host's chunk server serve a bucket, or end that.
+//! `mooseng disk bucket add` and `rm`: let this host's chunk server serve a bucket, or end that.
 
 use super::hosts::leader_health;
-use crate::cli::client::{ClientSettings, run_client};
+use crate::cli::client::{ClientSettings, parse_subcommand, run_client};
 use crate::cli::consent::Consent;
 use crate::cli::failure::CliError;
 use crate::cli::host::{BucketFile, HostFiles, disk_files, failure_at, give_to_chunk_server, sync_ancestors};
@@ -10,7 +10,7 @@ use crate::cli::output::{escaped, print_line};
 use crate::cli::process::create_dir;
 use crate::credentials::write_secret;
 use crate::s3::{S3Access, S3Bucket, S3Secret};
-use clap::{Args, ValueHint};
+use clap::{ArgMatches, Args, ValueHint};
 use mooseng_admin::disks::label_names;
 use mooseng_admin::words::human_size;
 use mooseng_chunk::BucketIdentity;
@@ -34,11 +34,12 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 const POLL_PAUSE: Duration = Duration::from_millis(200);
 const SECRET_BYTES_MAX: u64 = 64 << 10;
 
+/// Stop serving a bucket on this host; its objects stay
 #[derive(Args)]
-pub(super) struct BucketOptions {
+pub(in crate::cli) struct BucketOptions {
     /// The name by which a stage chooses the bucket, as in on=LABEL
     label: Label,
-    /// As for `node join`
+    /// As for `host join`
     #[arg(long, value_name = "DIRECTORY", value_hint = ValueHint::DirPath)]
     root: Option<PathBuf>,
     /// For chunk servers without a host: the directory of their setting `buckets`
@@ -48,8 +49,9 @@ pub(super) struct BucketOptions {
     consent: Consent,
 }
 
+/// Let this host serve an S3 bucket for cold data, or give it a new secret
 #[derive(Args)]
-pub(super) struct AddBucketOptions {
+pub(in crate::cli) struct AddBucketOptions {
     #[command(flatten)]
     bucket: BucketOptions,
     /// An existing bucket, and a prefix that only this cluster uses: s3://BUCKET/PREFIX
@@ -149,7 +151,9 @@ fn with_target(
     })
 }
 
-pub(super) fn add(options: &AddBucketOptions, settings: ClientSettings) -> Result<(), CliError> {
+pub(in crate::cli) fn add(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, options) = &parse_subcommand::<AddBucketOptions>(matches)?;
+
     let secret = File::open(&options.secret).and_then(|file| io::read_to_string(file.take(SECRET_BYTES_MAX)));
     let secret =
         secret.map_err(|error| CliError::Other(format!("secret: {}: {error}", options.secret.display())))?;
@@ -161,7 +165,7 @@ pub(super) fn add(options: &AddBucketOptions, settings: ClientSettings) -> Resul
     };
     let bucket = S3Bucket::new(&access).map_err(CliError::Usage)?;
     let label = options.bucket.label;
-    with_target(&options.bucket, settings, async |mut target| {
+    with_target(&options.bucket, settings.clone(), async |mut target| {
         let path = target.file(label);
         if !path.exists() && disk_files(&target.directory).unwrap_or_default().len() >= BUCKETS_MAX {
             return Err(CliError::Other(format!(
@@ -250,14 +254,17 @@ async fn claim(
                       original cluster still runs. For a trial, use a copy of the bucket.";
         options.bucket.consent.ask(effect).await?;
     }
+    options.bucket.consent.announce(&format!("This host would serve {} as {label}.", options.url))?;
     let drawn =
         BucketIdentity::draw(ClusterId(status.cluster), label, &mut target.env.rng("bucket identity", 0));
     tokio::time::timeout(WAIT_MAX, drawn.claim(bucket)).await.map_err(late)?.map_err(failure)
 }
 
-pub(super) fn remove(options: &BucketOptions, settings: ClientSettings) -> Result<(), CliError> {
+pub(in crate::cli) fn remove(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, options) = &parse_subcommand::<BucketOptions>(matches)?;
+
     let label = options.label;
-    with_target(options, settings, async |mut target| {
+    with_target(options, settings.clone(), async |mut target| {
         let path = target.file(label);
         if !path.exists() {
             return Err(CliError::Other(format!(
@@ -276,6 +283,7 @@ pub(super) fn remove(options: &BucketOptions, settings: ClientSettings) -> Resul
                 options.consent.ask(&effect).await?;
             }
         }
+        options.consent.announce(&format!("This host would stop serving {label}."))?;
         target.order(label, None).await?;
         fs::remove_file(&path).map_err(failure_at(&path))?;
         sync_ancestors(&target.directory)?;

@@ -1,4 +1,4 @@
-//! What `node drain`, `node maintenance` and `node retire` share: they find chunk servers, and call the leader.
+//! What `host drain`, `host maintenance` and `disk rm` share: they find chunk servers, and call the leader.
 
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
@@ -9,6 +9,7 @@ use mooseng_net::proto::admin::{ChunkServerHealth, HealthRequest, LeaderReport};
 use mooseng_net::proto::drain::DrainClient;
 use mooseng_net::proto::hosts::HostStatus;
 use mooseng_net::rpc::{CallError, Code, Status};
+use std::fmt::{self, Display};
 
 /// A host with its registered chunk servers, or one chunk server.
 pub(super) struct Node {
@@ -51,14 +52,38 @@ impl Node {
     }
 }
 
-/// Finds a node that has chunk servers.
-pub(super) async fn resolve(leader: &mut Leader, name: &str) -> Result<Node, CliError> {
-    Node::find(leader, name).await?.filter(|node| !node.chunks.is_empty()).ok_or_else(|| {
-        CliError::Other(format!(
-            "node: there is no chunk server `{}`; `mooseng status -v` lists them",
-            escaped(name)
-        ))
-    })
+/// What a command names.
+pub(super) enum Subject {
+    Host(String),
+    Disk(u64),
+}
+
+impl Display for Subject {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Host(name) => formatter.write_str(name),
+            Self::Disk(number) => number.fmt(formatter),
+        }
+    }
+}
+
+/// Finds a disk, or a host that has disks.
+pub(super) async fn resolve(leader: &mut Leader, subject: &Subject) -> Result<Node, CliError> {
+    let mut report = report(leader).await?;
+    let (node, problem) = match subject {
+        Subject::Host(name) => {
+            let host = super::hosts::find(leader, name).await?;
+            (Node::of_host(&host, report), format!("host: {} has no disk", escaped(name)))
+        }
+        Subject::Disk(number) => {
+            report.chunk_servers.retain(|chunk| chunk.server == *number);
+            (Node { host: None, chunks: report.chunk_servers }, format!("disk: there is no disk {number}"))
+        }
+    };
+    if node.chunks.is_empty() {
+        return Err(CliError::Other(format!("{problem}; `mooseng disk ls` lists them")));
+    }
+    Ok(node)
 }
 
 pub(in crate::cli) async fn report(leader: &mut Leader) -> Result<LeaderReport, CliError> {

@@ -1,7 +1,11 @@
-//! `mooseng node ls --disks`: lists the registered disks, host by host.
+//! `mooseng disk ls`: lists the registered disks, host by host.
 
+use super::hosts::list;
+use super::report;
+use crate::cli::client::with_leader;
 use crate::cli::failure::CliError;
 use crate::cli::output::{human_size, liveness_name, or_dash, print_line, table};
+use clap::{ArgMatches, Args};
 use mooseng_core::label::DiskKind;
 use mooseng_core::placement::host_of;
 use mooseng_net::proto::admin::ChunkServerHealth;
@@ -84,16 +88,26 @@ impl<'a> DiskRow<'a> {
     }
 }
 
-pub(super) fn print(
-    hosts: &[HostStatus],
-    disks: &[ChunkServerHealth],
-    is_json: bool,
-) -> Result<(), CliError> {
+/// List the disks of all hosts, with their space and states
+#[derive(Args)]
+pub(in crate::cli) struct ListOptions {
+    /// Print JSON, with more details
+    #[arg(long)]
+    json: bool,
+}
+
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    with_leader(matches, async |leader, ListOptions { json }| {
+        print(&list(leader).await?, &report(leader).await?.chunk_servers, json)
+    })
+}
+
+fn print(hosts: &[HostStatus], disks: &[ChunkServerHealth], is_json: bool) -> Result<(), CliError> {
     let mut rows = Vec::from_iter(disks.iter().map(|disk| DiskRow::new(hosts, disk)));
     rows.sort_by_key(|row| (row.disk.process, row.disk.server));
     if is_json {
         return print_line(format_args!("{:#}", rows.iter().map(DiskRow::json).collect::<Value>()));
     }
-    let header = ["NODE", "DISK", "NAME", "PATH", "KIND", "LABELS", "SIZE", "FREE", "STATE"];
+    let header = ["HOST", "DISK", "NAME", "PATH", "KIND", "LABELS", "SIZE", "FREE", "STATE"];
     table(header, rows.iter().map(DiskRow::cells)).iter().try_for_each(print_line)
 }

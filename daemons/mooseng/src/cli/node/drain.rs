@@ -1,10 +1,14 @@
-//! `mooseng node drain`: moves all parts off chunk servers while they still serve.
+//! `mooseng host drain`: moves all parts off chunk servers while they still serve.
 
+use super::chunk_servers::Subject;
 use super::chunk_servers::{call, report, resolve};
+use crate::cli::client::{ClientSettings, parse_subcommand, run_client};
 use crate::cli::consent::Consent;
+use crate::cli::console::parse_time;
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::output::print_line;
+use clap::ArgMatches;
 use clap::Args;
 use mooseng_admin::verdict::{DrainState, drain_state};
 use mooseng_net::proto::drain::{DrainMode, SetDrainRequest};
@@ -16,16 +20,32 @@ const POLLS_PER_LINE: u32 = 20;
 /// Writers learn of a drain within 2 s, and use the server until then. So it must stay empty for this many polls.
 const DRAINED_POLLS_MIN: u32 = 7;
 
+/// Move all data off a host, while it still serves
 #[derive(Args)]
-pub(super) struct DrainOptions {
-    /// A host name, or the number of one chunk server
-    node: String,
+pub(in crate::cli) struct HostDrain {
+    /// The host's name or number
+    host: String,
+    #[command(flatten)]
+    options: DrainOptions,
+}
+
+/// Move all data off a disk, while it still serves
+#[derive(Args)]
+pub(in crate::cli) struct DiskDrain {
+    /// The disk's number, from `disk ls`
+    disk: u64,
+    #[command(flatten)]
+    options: DrainOptions,
+}
+
+#[derive(Args)]
+struct DrainOptions {
     /// Stop the drain. Parts that have moved stay where they are
     #[arg(long, conflicts_with_all = ["wait", "ignore_racks"])]
     cancel: bool,
-    /// Return when no part is left; fail if the remaining ones cannot move
-    #[arg(long)]
-    wait: bool,
+    /// Return when no part is left; fail if the remaining ones cannot move, or after TIME
+    #[arg(long, value_name = "TIME", require_equals = true, value_parser = parse_time)]
+    wait: Option<Option<Duration>>,
     /// Also move parts whose slices then lie in fewer racks or on fewer hosts
     #[arg(long)]
     ignore_racks: bool,
@@ -33,8 +53,24 @@ pub(super) struct DrainOptions {
     consent: Consent,
 }
 
-pub(super) async fn run(leader: &mut Leader, options: &DrainOptions) -> Result<(), CliError> {
-    let node = resolve(leader, &options.node).await?;
+pub(in crate::cli) fn of_host(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, HostDrain { host, options }) = parse_subcommand(matches)?;
+    run(settings, &Subject::Host(host), &options)
+}
+
+pub(in crate::cli) fn of_disk(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, DiskDrain { disk, options }) = parse_subcommand(matches)?;
+    run(settings, &Subject::Disk(disk), &options)
+}
+
+fn run(settings: ClientSettings, subject: &Subject, options: &DrainOptions) -> Result<(), CliError> {
+    run_client(settings, async |env, settings| {
+        execute(&mut Leader::new(&env, settings), subject, options).await
+    })
+}
+
+async fn execute(leader: &mut Leader, subject: &Subject, options: &DrainOptions) -> Result<(), CliError> {
+    let node = resolve(leader, subject).await?;
     if let Some(host) = &node.host
         && !options.cancel
     {
@@ -52,6 +88,7 @@ pub(super) async fn run(leader: &mut Leader, options: &DrainOptions) -> Result<(
         (false, true) => (DrainMode::IgnoreRacks, "is draining"),
         (false, false) => (DrainMode::KeepSpread, "is draining"),
     };
+    options.consent.announce(&format!("Afterwards, {subject} {done}."))?;
     for &server in &servers {
         let request = SetDrainRequest { server, mode: mode.into() };
         call(leader, async |client, deadline| client.set_drain(&request, deadline).await).await?;
@@ -59,8 +96,17 @@ pub(super) async fn run(leader: &mut Leader, options: &DrainOptions) -> Result<(
     }
     match (options.cancel, options.wait) {
         (true, _) => Ok(()),
-        (false, true) => wait(leader, &servers).await,
-        (false, false) => print_line("`mooseng status` shows the parts that are left"),
+        (false, Some(limit)) => {
+            let late = |_| {
+                CliError::Other(
+                    "wait: the drain goes on; `mooseng status` shows the parts that are left".to_owned(),
+                )
+            };
+            tokio::time::timeout(limit.unwrap_or(Duration::MAX), wait(leader, &servers))
+                .await
+                .map_err(late)?
+        }
+        (false, None) => print_line("`mooseng status` shows the parts that are left"),
     }
 }
 

@@ -60,7 +60,7 @@ pub(super) fn select<'a>(hosts: &'a [HostStatus], node: &str) -> Option<&'a Host
 
 pub(super) async fn find(leader: &mut Leader, node: &str) -> Result<HostStatus, CliError> {
     let unknown = || {
-        CliError::Other(format!("node: there is no host `{}`; `mooseng node ls` lists them", escaped(node)))
+        CliError::Other(format!("host: there is no host `{}`; `mooseng host ls` lists them", escaped(node)))
     };
     select(&list(leader).await?, node).cloned().ok_or_else(unknown)
 }

@@ -1,13 +1,15 @@
-//! `mooseng node join`: makes this computer a host of a cluster. Numbers, certificates and roles come from the leader.
+//! `mooseng host join`: makes this computer a host of a cluster. Numbers, certificates and roles come from the leader.
 
 use super::hosts::list;
 use super::remove::{BRIEF_WAIT, Departure, follow};
+use crate::cli::client::parse_subcommand;
 use crate::cli::client::run_without_credential;
 use crate::cli::failure::CliError;
 use crate::cli::host::{self, HostConfig, HostFiles, HostOptions, HostPlan};
 use crate::cli::output::print_line;
 use crate::cli::redeem::{TOKEN_HELP, nonce, parse_token};
 use crate::credentials;
+use clap::ArgMatches;
 use clap::Args;
 use mooseng_core::env::Net;
 use mooseng_machine::{RealEnv, stderr};
@@ -24,18 +26,21 @@ const KEEPS_DATA: &str = "keeps-data";
 /// How often the command waits briefly for a new metadata server to catch up.
 const CATCH_UP_ROUNDS: usize = 6;
 
+/// Make this computer a host of a cluster, and start its servers
 #[derive(Args)]
-pub(super) struct JoinOptions {
+pub(in crate::cli) struct JoinOptions {
     #[arg(help = TOKEN_HELP)]
     token: String,
     #[command(flatten)]
     host: HostOptions,
-    /// The directories hold this host's own data; for a token from `node token --for`
+    /// The directories hold this host's own data; for a token from `token create host --for`
     #[arg(long)]
     keep_data: bool,
 }
 
-pub(super) fn run(options: &JoinOptions, timeout: Duration) -> Result<(), CliError> {
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, options) = &parse_subcommand::<JoinOptions>(matches)?;
+    let timeout = settings.timeout;
     let token = parse_token(&options.token)?;
     let files = HostFiles::new(options.host.root.as_deref())?;
     let _lock = enter(&files, &token, &options.host, options.keep_data, timeout)?;

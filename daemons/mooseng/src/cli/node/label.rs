@@ -1,9 +1,12 @@
-//! `mooseng node label`: shows and changes the labels of disks, which decide their pools.
+//! `mooseng host label`: shows and changes the labels of disks, which decide their pools.
 
+use super::chunk_servers::Subject;
 use super::chunk_servers::{call, report, resolve};
+use crate::cli::client::{ClientSettings, parse_subcommand, run_client};
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::output::print_line;
+use clap::ArgMatches;
 use clap::Args;
 use mooseng_admin::classes::definitions;
 use mooseng_admin::disks::{kind_of, labels_of};
@@ -11,10 +14,26 @@ use mooseng_core::label::{Label, Labels};
 use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport};
 use mooseng_net::proto::drain::SetLabelsRequest;
 
+/// Show, add or remove the labels of a host
 #[derive(Args)]
-pub(super) struct LabelOptions {
-    /// A host name, or the number of one disk
-    node: String,
+pub(in crate::cli) struct HostLabel {
+    /// The host's name or number
+    host: String,
+    #[command(flatten)]
+    options: LabelOptions,
+}
+
+/// Show, add or remove the labels of a disk
+#[derive(Args)]
+pub(in crate::cli) struct DiskLabel {
+    /// The disk's number, from `disk ls`
+    disk: u64,
+    #[command(flatten)]
+    options: LabelOptions,
+}
+
+#[derive(Args)]
+struct LabelOptions {
     /// Such as `fast`; without one, the labels are shown
     #[arg(value_name = "LABEL")]
     labels: Vec<Label>,
@@ -23,8 +42,24 @@ pub(super) struct LabelOptions {
     remove: bool,
 }
 
-pub(super) async fn run(leader: &mut Leader, options: &LabelOptions) -> Result<(), CliError> {
-    let node = resolve(leader, &options.node).await?;
+pub(in crate::cli) fn of_host(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, HostLabel { host, options }) = parse_subcommand(matches)?;
+    run(settings, &Subject::Host(host), &options)
+}
+
+pub(in crate::cli) fn of_disk(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, DiskLabel { disk, options }) = parse_subcommand(matches)?;
+    run(settings, &Subject::Disk(disk), &options)
+}
+
+fn run(settings: ClientSettings, subject: &Subject, options: &LabelOptions) -> Result<(), CliError> {
+    run_client(settings, async |env, settings| {
+        execute(&mut Leader::new(&env, settings), subject, options).await
+    })
+}
+
+async fn execute(leader: &mut Leader, subject: &Subject, options: &LabelOptions) -> Result<(), CliError> {
+    let node = resolve(leader, subject).await?;
     let report = report(leader).await?;
     for label in &options.labels {
         if label.is_automatic() {

@@ -1,23 +1,24 @@
-//! `mooseng node ls`: lists the hosts with their servers, or all disks.
+//! `mooseng host ls`: lists the hosts with their servers.
 
 use super::hosts::{leader_health, list};
+use crate::cli::client::with_leader;
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::output::{liveness_name, or_dash, print_line, table};
+use clap::ArgMatches;
 use clap::Args;
 use mooseng_net::proto::admin::{ChunkServerHealth, HealthReply};
 use mooseng_net::proto::cluster::ChunkServerLiveness;
 use mooseng_net::proto::hosts::{HostStage, HostStatus};
 use serde_json::{Value, json};
 
+/// List the hosts, with their servers and states
 #[derive(Args)]
-pub(super) struct ListOptions {
+pub(in crate::cli) struct ListOptions {
     /// Also list removed hosts
     #[arg(long)]
     all: bool,
-    /// List the disks instead
-    #[arg(long, conflicts_with = "all")]
-    disks: bool,
+
     /// Print JSON, with more details
     #[arg(long)]
     json: bool,
@@ -112,16 +113,18 @@ impl<'a> Row<'a> {
     }
 }
 
-pub(super) async fn run(leader: &mut Leader, options: &ListOptions) -> Result<(), CliError> {
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    with_leader(matches, async |leader, options| execute(leader, &options).await)
+}
+
+async fn execute(leader: &mut Leader, options: &ListOptions) -> Result<(), CliError> {
     let (hosts, health) = (list(leader).await?, leader_health(leader).await?);
-    if options.disks {
-        return super::disks::print(&hosts, &health.report.unwrap_or_default().chunk_servers, options.json);
-    }
+
     let listed = hosts.iter().filter(|host| options.all || host.stage() != HostStage::Removed);
     let rows = listed.map(|host| Row::new(host, &health));
     if options.json {
         return print_line(format_args!("{:#}", rows.map(|row| row.json()).collect::<Value>()));
     }
-    let header = ["NODE", "NUMBER", "RACK", "ADDRESS", "METADATA", "CHUNK", "STATE"];
+    let header = ["HOST", "NUMBER", "RACK", "ADDRESS", "METADATA", "CHUNK", "STATE"];
     table(header, rows.map(|row| row.cells())).iter().try_for_each(print_line)
 }

@@ -1,11 +1,14 @@
-//! `mooseng node remove`: has the leader move a host's data and vote elsewhere, and then refuse it.
+//! `mooseng host rm`: has the leader move a host's data and vote elsewhere, and then refuse it.
 
 use super::chunk_servers::{Node, report};
 use super::hosts::{call, find, leader_health};
+use crate::cli::client::with_leader;
 use crate::cli::consent::Consent;
+use crate::cli::console::parse_time;
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::output::{escaped, print_line};
+use clap::ArgMatches;
 use clap::Args;
 use mooseng_admin::verdict::{DrainState, drain_state};
 use mooseng_net::proto::admin::HealthReply;
@@ -17,22 +20,27 @@ use tokio::time::{Instant, sleep};
 pub(super) const BRIEF_WAIT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(200);
 
+/// Move a host's data and vote elsewhere, and refuse it from then on
 #[derive(Args)]
-pub(super) struct RemoveOptions {
+pub(in crate::cli) struct RemoveOptions {
     /// The host's name or number
-    node: String,
+    host: String,
     /// Accept that only one metadata server votes afterwards
     #[arg(long)]
     force: bool,
-    /// Wait until all data have moved; fail if they cannot
-    #[arg(long)]
-    wait: bool,
+    /// Wait until all data have moved; fail if they cannot, or after TIME
+    #[arg(long, value_name = "TIME", require_equals = true, value_parser = parse_time)]
+    wait: Option<Option<Duration>>,
     #[command(flatten)]
     consent: Consent,
 }
 
-pub(super) async fn run(leader: &mut Leader, options: &RemoveOptions) -> Result<(), CliError> {
-    let host = find(leader, &options.node).await?;
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    with_leader(matches, async |leader, options| execute(leader, &options).await)
+}
+
+async fn execute(leader: &mut Leader, options: &RemoveOptions) -> Result<(), CliError> {
+    let host = find(leader, &options.host).await?;
     if host.stage() == HostStage::Member {
         let data = Node::of_host(&host, report(leader).await?).describe_data();
         let vote = if host.metadata { "a metadata server, and " } else { "" };
@@ -43,14 +51,15 @@ pub(super) async fn run(leader: &mut Leader, options: &RemoveOptions) -> Result<
         );
         options.consent.ask(&effect).await?;
     }
+    options.consent.announce("Its removal has begun already.")?;
     let request = RemoveHostRequest { host: host.number, force: options.force };
     call(leader, async |client, deadline| client.remove_host(&request, deadline).await).await?;
-    let departure = follow(leader, request.host, (!options.wait).then_some(BRIEF_WAIT)).await?;
+    let departure = follow(leader, request.host, options.wait.unwrap_or(Some(BRIEF_WAIT))).await?;
     match departure.host.stage() {
         HostStage::Removed => {
             print_line(format_args!("{}; stop its servers if they still run", departure.describe()))
         }
-        _ if options.wait => Err(CliError::Other(departure.describe())),
+        _ if options.wait.is_some() => Err(CliError::Other(departure.describe())),
         _ => print_line(departure.describe()),
     }
 }
@@ -124,6 +133,6 @@ impl Departure {
             .chain(self.drains().map(|(_, text)| text))
             .map(|text| text + "; ")
             .collect();
-        format!("{name} is leaving: {reasons}follow it with `mooseng node ls`")
+        format!("{name} is leaving: {reasons}follow it with `mooseng host ls`")
     }
 }

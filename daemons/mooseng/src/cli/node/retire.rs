@@ -1,10 +1,13 @@
-//! `mooseng node retire`: removes one disk for good.
+//! `mooseng disk rm`: removes one disk for good.
 
 use super::chunk_servers::{call, report};
+use crate::cli::client::{parse_subcommand, run_client};
 use crate::cli::consent::Consent;
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::output::{human_size, liveness_name, print_line};
+use crate::cli::status::survey;
+use clap::ArgMatches;
 use clap::{Args, value_parser};
 use mooseng_admin::stop::Stop;
 use mooseng_admin::survey::Survey;
@@ -15,10 +18,12 @@ use mooseng_net::proto::drain::{CheckStopRequest, RetireChunkServerRequest};
 /// How often the command waits for a drain. A slow writer can commit a part after the server was empty.
 const WAITS_MAX: u32 = 5;
 
+/// Remove one disk for good
 #[derive(Args)]
-pub(super) struct RetireOptions {
-    /// The disk's number, from `node ls --disks`. It must be drained, or lost while no data need it
+pub(in crate::cli) struct RetireOptions {
+    /// The disk's number, from `disk ls`. It must be drained, or lost while no data need it
     #[arg(value_parser = value_parser!(u64).range(1..))]
+    #[arg(value_name = "DISK")]
     number: u64,
     /// Remove it in any case. Data that no other server has are lost
     #[arg(long)]
@@ -27,7 +32,15 @@ pub(super) struct RetireOptions {
     consent: Consent,
 }
 
-pub(super) async fn run(
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, options) = &parse_subcommand::<RetireOptions>(matches)?;
+    run_client(settings.clone(), async |env, settings| {
+        execute(&mut Leader::new(&env, settings.clone()), async || survey(&env, &settings).await, options)
+            .await
+    })
+}
+
+async fn execute(
     leader: &mut Leader,
     survey: impl AsyncFn() -> Result<Survey, CliError>,
     options: &RetireOptions,
@@ -35,6 +48,11 @@ pub(super) async fn run(
     let server = options.number;
     if options.force && !options.consent.is_given() {
         options.consent.ask(&effect_of_force(leader, &survey().await?, server).await?).await?;
+    } else {
+        options
+            .consent
+            .ask(&format!("This removes disk {server} FOR GOOD, unless data still need it."))
+            .await?;
     }
     let request = RetireChunkServerRequest { server, force: options.force };
     let mut waits = 0;

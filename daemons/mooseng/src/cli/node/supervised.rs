@@ -1,12 +1,14 @@
-//! `mooseng node run`: a host without systemd, as in a container. It joins once, and then supervises its servers.
+//! `mooseng server all`: a host without systemd, as in a container. It joins once, and then supervises its servers.
 
 use super::join;
+use crate::cli::client::parse_subcommand;
 use crate::cli::cluster::init;
 use crate::cli::failure::CliError;
 use crate::cli::host::{self, HostFiles, HostOptions, failure_at};
 use crate::cli::process::{run_main, stop_signal};
 use crate::cli::up::supervisor::{ProcessSpec, Supervisor, SupervisorConfig};
 use crate::credentials::write_secret;
+use clap::ArgMatches;
 use clap::{Args, ValueHint};
 use mooseng_machine::stderr;
 use mooseng_net::hosts::Token;
@@ -18,10 +20,11 @@ use std::time::Duration;
 /// How often a new host looks for its token.
 const PAUSE: Duration = Duration::from_millis(500);
 
+/// Join once, and then run this host's servers until Ctrl-C; for containers
 #[derive(Args)]
 #[command(mut_arg("wait", |wait| wait.hide(true)))]
-pub(super) struct RunOptions {
-    /// A new host waits until this file has a token from `node token` or `node replace`
+pub(in crate::cli) struct RunOptions {
+    /// A new host waits until this file has a token from `token create host` or `host replace`
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     token_file: PathBuf,
     /// Without a token, the new host of this name creates a cluster, and writes one to the file
@@ -33,19 +36,22 @@ pub(super) struct RunOptions {
     host: HostOptions,
 }
 
-pub(super) fn run(options: &RunOptions, timeout: Duration) -> Result<(), CliError> {
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, options) = &parse_subcommand::<RunOptions>(matches)?;
+    let timeout = settings.timeout;
     let files = HostFiles::new(options.host.root.as_deref())?;
     if !files.is_member() || files.unfinished().is_some() {
         become_member(&files, options, timeout)?;
     }
     let config = files.load()?;
-    // The servers must start even so: `node add-disk` runs in their container.
+    // The servers must start even so: `disk add` runs in their container.
     if let Err(error) = options.host.check_unchanged(&files, &config) {
         stderr::log(format_args!("warning: {error}"));
     }
     let program = std::env::current_exe().map_err(failure_at(Path::new("/proc/self/exe")))?;
     let processes = host::roles_to_start(&files, &config).into_iter().map(|role| {
-        let flags = [role, "--parent", &std::process::id().to_string(), "--config"].map(OsString::from);
+        let flags =
+            ["server", role, "--parent", &std::process::id().to_string(), "--config"].map(OsString::from);
         ProcessSpec {
             name: role.to_owned(),
             program: program.clone(),
@@ -71,7 +77,7 @@ fn become_member(files: &HostFiles, options: &RunOptions, timeout: Duration) -> 
         let (token, _lock) = init::create(files, &options.host, options.first_token.uses, true)?;
         if let Err(error) = write_secret(path, token.as_bytes()) {
             stderr::log(format_args!(
-                "{}: {error}; for further hosts, run `mooseng node token`",
+                "{}: {error}; for further hosts, run `mooseng token create host`",
                 path.display()
             ));
         }

@@ -1,22 +1,25 @@
-//! `mooseng node token`: creates a join token, or revokes one.
+//! `mooseng token create host`: creates a join token.
 
-use super::hosts::{call, find, invitation, list, parse_lifetime};
-use crate::cli::credential::ls::find_token;
+use super::hosts::{find, invitation, list, parse_lifetime};
+use crate::cli::client::with_leader;
+use clap::ArgMatches;
+
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::output::print_line;
-use crate::cli::redeem::parse_token;
+
 use clap::Args;
 use mooseng_core::id::ServerId;
 use mooseng_meta_state::hosts::{Grant, usual_metadata_hosts};
-use mooseng_net::hosts::from_hex;
-use mooseng_net::proto::hosts::{HostStage, RevokeIdentityRequest, revoke_identity_request};
+
+use mooseng_net::proto::hosts::HostStage;
 use std::time::Duration;
 
-pub(in crate::cli) const JOIN: &str = "node join -";
+pub(in crate::cli) const JOIN: &str = "host join -";
 
+/// Print the command with which further hosts join
 #[derive(Args)]
-pub(super) struct TokenOptions {
+pub(in crate::cli) struct TokenOptions {
     /// How many hosts may join with it
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     uses: u32,
@@ -27,30 +30,19 @@ pub(super) struct TokenOptions {
     #[arg(long)]
     chunks_only: bool,
     /// Each host runs a metadata server, and gets the master key [default: until seven hosts do]
-    #[arg(long, conflicts_with_all = ["chunks_only", "node", "revoke"])]
+    #[arg(long, conflicts_with_all = ["chunks_only", "host"])]
     with_metadata: bool,
     /// Admit this host again, after its certificates have expired or were lost
-    #[arg(long = "for", value_name = "NODE", conflicts_with_all = ["uses", "chunks_only"])]
-    node: Option<String>,
-    /// End this token instead, of any kind; its ID from `mooseng credential ls` is enough
-    #[arg(long, value_name = "TOKEN", conflicts_with_all = ["uses", "lifetime", "chunks_only", "node"])]
-    revoke: Option<String>,
+    #[arg(long = "for", value_name = "HOST", conflicts_with_all = ["uses", "chunks_only"])]
+    host: Option<String>,
 }
 
-pub(super) async fn run(leader: &mut Leader, options: &TokenOptions) -> Result<(), CliError> {
-    if let Some(token) = &options.revoke {
-        let hash = match from_hex(token) {
-            Some(id) => find_token(leader, id).await?,
-            None => parse_token(token)?.secret.hash().to_vec().into(),
-        };
-        let request = RevokeIdentityRequest {
-            force: false,
-            subject: Some(revoke_identity_request::Subject::TokenHash(hash)),
-        };
-        call(leader, async |client, deadline| client.revoke_identity(&request, deadline).await).await?;
-        return print_line("the token is no longer valid; `mooseng node ls` shows which hosts have joined");
-    }
-    let (grant, place) = match &options.node {
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    with_leader(matches, async |leader, options| execute(leader, &options).await)
+}
+
+async fn execute(leader: &mut Leader, options: &TokenOptions) -> Result<(), CliError> {
+    let (grant, place) = match &options.host {
         Some(node) => {
             let host = find(leader, node).await?;
             (Grant::Readmission(ServerId(host.number)), host.name)

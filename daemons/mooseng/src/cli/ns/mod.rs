@@ -1,4 +1,4 @@
-//! `mooseng ns`: namespace operations without a mount.
+//! `mooseng debug ns`: namespace operations without a mount.
 
 pub(super) mod mounted;
 pub(crate) mod path;
@@ -85,7 +85,7 @@ enum NsCommand {
 #[group(multiple = false)]
 struct MoveMode {
     /// Fail if the target exists
-    #[arg(long)]
+    #[arg(long = "no-replace")]
     keep: bool,
     /// Swap source and target
     #[arg(long)]

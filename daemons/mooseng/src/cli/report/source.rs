@@ -72,7 +72,7 @@ impl HostTexts {
         let mut all = self.own;
         all.insert("system.txt".to_owned(), Origin::Known(Ok(system())));
         if host::default_settings().exists() {
-            all.insert("node.toml".to_owned(), Origin::Settings(host::default_settings()));
+            all.insert("host.toml".to_owned(), Origin::Settings(host::default_settings()));
         }
         let chunk = credential::directory().join("chunk.toml");
         all.extend(chunk.exists().then(|| ("chunk.toml".to_owned(), Origin::Settings(chunk))));

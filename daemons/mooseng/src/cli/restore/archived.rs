@@ -1,4 +1,4 @@
-//! `restore --at` and `--latest`: takes the copies of the groups from the archive of a metalogger.
+//! `cluster restore --at` and `--latest`: takes the copies of the groups from the archive of a metalogger.
 
 use super::plan;
 use crate::cli::failure::CliError;
@@ -22,12 +22,12 @@ pub(super) fn with_options(command: Command) -> Command {
         .arg(plan::flag("latest", "Restore all that the archive has"))
         .group(ArgGroup::new("archive").args(["at", "latest"]))
         .arg(generation.value_parser(value_parser!(u64)).help(
-            "Use the archive's history from before a restore; `mooseng archive ls` has the numbers",
+            "Use the archive's history from before a restore; `mooseng backup show` has the numbers",
         ))
         .arg(plan::flag("allow-damage", "Give up the changes after a damaged file of the archive").requires("latest"))
         .mut_arg("file", |file| {
             file.required(true).help(
-                "Files of `mooseng backup` or `mooseng cluster recover --save`; with --at or --latest, the data \
+                "Files of `mooseng backup create` or `mooseng cluster recover --save`; with --at or --latest, the data \
                  directory of a metalogger",
             )
         })
@@ -96,7 +96,7 @@ fn choose_point(directory: &Path, time: WallTime, generation: Option<u64>) -> Re
     listing.defects.iter().for_each(|defect| warn(directory, defect));
     listing.point_at(time, generation).cloned().ok_or_else(|| {
         CliError::Other(format!(
-            "at: the archive has no restore point up to {}; see `mooseng archive ls {}`",
+            "at: the archive has no restore point up to {}; see `mooseng backup show {}`",
             utc(time),
             directory.display()
         ))

@@ -1,4 +1,4 @@
-//! Gives a restored host its `node.toml`, from its record in the backup and from the settings of the command.
+//! Gives a restored host its `host.toml`, from its record in the backup and from the settings of the command.
 
 use crate::cli::failure::CliError;
 use crate::cli::host::{HostConfig, HostFiles, check_usable, failure_at, uses_systemd};
@@ -61,10 +61,10 @@ impl NodeSettings {
     /// Returns a line that says how to start the server.
     pub(super) fn write(self) -> Result<String, CliError> {
         self.files.install_restored(&self.config, &self.own)?;
-        let path = self.files.node_settings();
+        let path = self.files.host_settings();
         let start = match self.uses_systemd() {
             true => "systemctl enable --now mooseng-meta mooseng-console".to_owned(),
-            false => format!("mooseng meta --config {}", path.display()),
+            false => format!("mooseng server meta --config {}", path.display()),
         };
         Ok(format!(
             "this host is {}, as {} says; start its server with `{start}`",

@@ -92,7 +92,7 @@ pub(in crate::cli) async fn check_start(
     let data = data.display();
     Err(CliError::Other(format!(
         "data: {data} was restored or recovered, but the old cluster has served since, and this start would roll it \
-         back. To keep the old cluster, move the directory away, and run `mooseng node add-disk {data}`. To roll it \
+         back. To keep the old cluster, move the directory away, and run `mooseng disk add {data}`. To roll it \
          back and LOSE its changes, delete {}, and start again",
         resumed.display()
     )))

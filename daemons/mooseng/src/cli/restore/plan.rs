@@ -23,8 +23,7 @@ use tokio::net::TcpStream;
 
 /// How long an old metadata server has to accept a connection.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
-const OTHER_MASTER_KEY: &str =
-    "from before or after a `ca rotate`; unless master.key has the key of that time, their data are LOST";
+const OTHER_MASTER_KEY: &str = "from before or after a `security ca rotate`; unless master.key has the key of that time, their data are LOST";
 pub(in crate::cli) const NEXT_STEPS: &str = "next: start this server and then the others, mount again, check your files, and run `mooseng cluster confirm`";
 
 pub(in crate::cli) fn flag(name: &'static str, help: &'static str) -> Arg {
@@ -33,11 +32,11 @@ pub(in crate::cli) fn flag(name: &'static str, help: &'static str) -> Arg {
 
 pub(in crate::cli) fn with_options(command: Command) -> Command {
     let files = Arg::new("file").value_name("FILE").num_args(1..).value_parser(value_parser!(PathBuf));
-    let groups = Arg::new("groups").long("groups").value_name("NUMBER").value_parser(value_parser!(u16));
+    let groups = Arg::new("groups").long("raft-groups").value_name("NUMBER").value_parser(value_parser!(u16));
     let revoke = Arg::new("revoke").long("revoke").value_name("CREDENTIAL").action(ArgAction::Append);
     command
         .arg(files.help(
-            "Files of `mooseng backup` or `mooseng cluster recover --save`; the newest copies are used",
+            "Files of `mooseng backup create` or `mooseng cluster recover --save`; the newest copies are used",
         ))
         .arg(groups.help("How many metadata groups the cluster gets [default: as many as it had]"))
         .arg(revoke.help("Refuse this credential from the start, such as operator/anna"))
@@ -86,7 +85,7 @@ pub(in crate::cli) fn build(
     }
     if let Err(why) = plan.states.iter().try_for_each(check) {
         mooseng_machine::stderr::log(format_args!(
-            "warning: inconsistent metadata ({why}); run `mooseng fsck` afterwards"
+            "warning: inconsistent metadata ({why}); run `mooseng cluster fsck` afterwards"
         ));
     }
     Ok(plan)

@@ -61,7 +61,7 @@ impl Mover {
         if group == 1 || self.balance(None).await?.groups.iter().any(|size| size.group == group) {
             return Ok(());
         }
-        Err(CliError::Other(format!("{field}: there is no group {group}; see `mooseng group ls`")))
+        Err(CliError::Other(format!("{field}: there is no group {group}; see `mooseng cluster group ls`")))
     }
 
     /// The slots of a group according to its leader, in order.
@@ -87,7 +87,7 @@ impl Mover {
             Ok(()) => Ok(moved),
             Err(error) if moved.slots.is_empty() => Err(error),
             Err(error) => Err(CliError::Other(format!(
-                "{error}; at least {} of {total} slots have moved; continue with `mooseng slot move --to {target}`",
+                "{error}; at least {} of {total} slots have moved; continue with `mooseng cluster slot move --to {target}`",
                 moved.slots.len()
             ))),
         }
@@ -122,7 +122,7 @@ impl Mover {
                 sleep(&self.env, SEARCH_PAUSE).await;
             } else {
                 return Err(CliError::Other(format!(
-                    "slot {first} is still between two groups; see `mooseng group ls`"
+                    "slot {first} is still between two groups; see `mooseng cluster group ls`"
                 )));
             }
         }

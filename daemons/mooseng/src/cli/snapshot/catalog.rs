@@ -58,7 +58,7 @@ impl SnapshotRemoval {
             let snapshot = client.find_only(&root_at(&self.path), &self.name).await?;
             let subject = format!("the snapshot {} of {}", path_text(self.name.as_bytes()), self.path);
             let effect = format!("This removes {subject}, taken at {}, for good.", utc(snapshot.time));
-            self.consent.ask_on_terminal(&effect).await?;
+            self.consent.ask(&effect).await?;
             client.remove_found(&snapshot).await?;
             print_line(escaped(&format!("removed {subject}")))
         })

@@ -53,11 +53,12 @@ impl ScheduleOptions {
 
     /// A new schedule replaces the old one, so a period that is left out loses its snapshots.
     async fn confirm_pruning(&self, client: &mut SnapshotClient, path: &NsPath) -> Result<(), CliError> {
-        let (Some(schedule), true) = (&self.keep, self.consent.is_interactive()) else { return Ok(()) };
+        let harmless = || self.consent.announce("This removes no snapshot now.");
+        let (Some(schedule), false) = (&self.keep, self.consent.is_given()) else { return harmless() };
         let listed = client.list(Some(&root_at(path))).await?;
         let surplus = schedule.surplus(&Vec::from_iter(listed.into_iter().map(|listed| listed.snapshot)));
         if surplus.is_empty() {
-            return Ok(());
+            return harmless();
         }
         let snapshots = count(surplus.len() as u64, "scheduled snapshot");
         self.consent

@@ -133,17 +133,17 @@ fn a_degraded_cluster_prints_as_pinned() {
 ERROR
 metadata       2 of 3 voters available, server 1 leads; 0 more may fail
                warning: server 2 at 10.0.0.2:9421 has been silent for 12 s;
-                 start it with `mooseng meta`, or replace it
+                 start it with `mooseng server meta`, or replace it
 chunk servers  2 of 3 alive, 3.0 TiB of 4.0 TiB free
                servers 102, 103 share a disk
                warning: server 101 at 10.0.0.101:9421 has been silent for 12 s;
-                 start it with `mooseng chunk`, or read its log if it runs
+                 start it with `mooseng server chunk`, or read its log if it runs
 data           90 slices under-replicated, 90 at risk, 1 unreadable
                348.0 MiB in 183 slices, 92.0 MiB reclaimable
                error: 1 slice cannot be read until silent servers return;
-                 `mooseng file ls --unreadable` lists the files
+                 `mooseng file find --unreadable` lists the files
                warning: one more failure can make 90 slices unreadable;
-                 `mooseng file ls --at-risk` lists the files
+                 `mooseng file find --at-risk` lists the files
                warning: silent servers hold parts of 90 slices; repair begins
                  when they count as lost
 
@@ -292,7 +292,7 @@ fn a_damaged_journal_write_names_the_lost_replica_and_no_recovery() {
     let emptied: fn(&mut Survey) = |survey| status(survey, 2).groups[0].set_state(ReplicaState::Absent);
     let stopped: fn(&mut Survey) = |survey| stop(survey, 2);
     for lose in [emptied, stopped] {
-        check(Level::Error, "`mooseng meta --config FILE --dead-replicas 1001`", |survey| {
+        check(Level::Error, "`mooseng server meta --config FILE --dead-replicas 1001`", |survey| {
             for server in &mut survey.servers {
                 server.health.as_mut().unwrap().members[2].replica = 1_001;
             }
@@ -371,7 +371,7 @@ fn a_rotation_of_the_ca_is_a_warning_only_if_it_is_stuck() {
     for (rotation, level, phrase) in [
         (waiting, Level::Healthy, "the CA is being replaced, step 2 of 3"),
         (stuck.clone(), Level::Warning, "stuck, waiting for chunk/105 on node5, which is off"),
-        (stuck.clone(), Level::Warning, "`mooseng ca rotate --force`"),
+        (stuck.clone(), Level::Warning, "`mooseng security ca rotate --force`"),
         (RotationStatusReply { forced: true, ..stuck.clone() }, Level::Warning, "a majority of the voters"),
         (RotationStatusReply { awaited: Vec::new(), ..stuck }, Level::Warning, "master.key"),
     ] {
@@ -486,7 +486,7 @@ fn a_host_without_a_registered_server_is_a_warning() {
 
 #[test]
 fn a_host_with_only_retired_disks_needs_a_new_one() {
-    check(Level::Warning, "node4 has only retired disks; run `mooseng node add-disk", |survey| {
+    check(Level::Warning, "node4 has only retired disks; run `mooseng disk add", |survey| {
         survey.hosts.push(host_with_disk(104));
     });
 }
@@ -509,11 +509,11 @@ fn the_advice_fits_hosts_even_without_a_leader() {
     check(Level::Error, "start them with `systemctl start mooseng-meta`", |survey| {
         (0..2).for_each(|index| stop(survey, index));
     });
-    check(Level::Error, "with `mooseng meta` or `mooseng up`", |survey| {
+    check(Level::Error, "with `mooseng server meta` or `mooseng up`", |survey| {
         (0..3).for_each(|index| stop(survey, index));
         survey.servers.iter_mut().for_each(|server| server.address = Address::new("127.0.0.1:9421"));
     });
-    check(Level::Warning, "`mooseng node add-disk DIRECTORY`", |survey| {
+    check(Level::Warning, "`mooseng disk add DIRECTORY`", |survey| {
         survey.hosts.push(host_with_disk(101));
         counts(survey).short_of_servers = 1;
     });
@@ -522,7 +522,7 @@ fn the_advice_fits_hosts_even_without_a_leader() {
 #[test]
 fn a_refused_credential_is_no_lost_quorum() {
     for refusing in [2, 3] {
-        check(Level::Error, "`mooseng node token --for NODE`", |survey| {
+        check(Level::Error, "`mooseng token create host --for HOST`", |survey| {
             for index in 0..refusing {
                 stop(survey, index);
                 survey.servers[index].status =

@@ -1,4 +1,4 @@
-//! `mooseng trash get`, `set` and `purge`.
+//! `mooseng trash show`, `set` and `purge`.
 
 use crate::cli::client::ClientSettings;
 use crate::cli::consent::Consent;
@@ -118,7 +118,7 @@ impl TrashPurge {
             let below = if live.is_some() { ", and the trash of all users in it and below it" } else { "" };
             let effect =
                 format!("This deletes all removed files and trees that were called {path}{below}, for good.");
-            consent.ask_on_terminal(&effect).await?;
+            consent.ask(&effect).await?;
             let mut names = purge_name(namespace, &path).await?;
             match (live, path.split_last()) {
                 (Some(directory), _) => names += walk(namespace, &path, directory, TrashTask::Purge).await?,

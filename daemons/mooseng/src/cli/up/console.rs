@@ -45,7 +45,7 @@ pub(super) fn port_flags(
 pub(super) async fn print_link(env: &RealEnv, servers: Vec<Address>) {
     announce(match links(env, &ClientSettings { servers, timeout: START_MAX, credential: None }).await {
         Ok(links) => {
-            format!("console: {} (works once; `mooseng console login` prints another link)", links[0])
+            format!("console: {} (works once; `mooseng token create console` prints another link)", links[0])
         }
         Err(error) => format!("console: {error}"),
     });
@@ -54,8 +54,9 @@ pub(super) async fn print_link(env: &RealEnv, servers: Vec<Address>) {
 impl Cluster {
     pub(super) fn console_spec(&self, program: &Path) -> Option<ProcessSpec> {
         let parent = std::process::id().to_string();
-        let mut arguments =
-            Vec::from(["console", "--metadata", &self.addresses(), "--parent", &parent].map(OsString::from));
+        let mut arguments = Vec::from(
+            ["server", "console", "--metadata", &self.addresses(), "--parent", &parent].map(OsString::from),
+        );
         arguments.extend(self.console.as_ref()?.iter().map(OsString::from));
         arguments.extend(["--data".into(), self.data.join("console").into()]);
         arguments

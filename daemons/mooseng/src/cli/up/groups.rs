@@ -1,4 +1,4 @@
-//! The number of metadata groups that a cluster begins with. The file `groups` keeps it, to check a later `--groups`.
+//! The number of metadata groups that a cluster begins with. The file `groups` keeps it, to check a later `--raft-groups`.
 
 use super::formed::failure_at;
 use crate::cli::failure::CliError;
@@ -8,7 +8,7 @@ use std::io::{ErrorKind, Write};
 use std::path::Path;
 
 pub(super) const GROUPS: SettingKey =
-    key("groups", "NUMBER", None, "Number of metadata groups of a new cluster: 1 to 64; by default 2");
+    key("raft-groups", "NUMBER", None, "Number of metadata groups of a new cluster: 1 to 64; by default 2");
 
 /// The fewest with which changes span groups, as they do in a large cluster.
 pub(super) const DEFAULT: u16 = 2;
@@ -47,7 +47,7 @@ pub(super) fn recorded(data: &Path, requested: Option<u16>) -> Result<u16, CliEr
         return Ok(count);
     }
     Err(CliError::Other(format!(
-        "groups: the cluster in {} was created with --groups {count}; omit the option, or choose another --data",
+        "raft-groups: the cluster in {} was created with --raft-groups {count}; omit the option, or choose another --data",
         data.display(),
     )))
 }

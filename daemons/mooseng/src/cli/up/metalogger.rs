@@ -18,7 +18,7 @@ impl Cluster {
     pub(super) fn metalogger_spec(&self, program: &Path) -> Option<ProcessSpec> {
         let servers = self.addresses();
         let parent = std::process::id().to_string();
-        let fixed = ["metalogger", "--metadata", &servers, "--parent", &parent];
+        let fixed = ["server", "metalogger", "--metadata", &servers, "--parent", &parent];
         let mut arguments = Vec::from(fixed.map(OsString::from));
         arguments.extend(["--data".into(), self.data.join("metalogger").into()]);
         arguments.extend(["--credential".into(), credentials::path(&self.data, &principal()).into()]);

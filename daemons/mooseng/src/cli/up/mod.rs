@@ -474,7 +474,8 @@ impl Cluster {
     ) -> Result<ProcessSpec, CliError> {
         let Peer { server, address } = peer;
         let directory = self.data.join(format!("{role}-{}", server.0));
-        let mut arguments: Vec<OsString> = vec![role.into(), "--data".into(), directory.into()];
+        let mut arguments: Vec<OsString> =
+            vec!["server".into(), role.into(), "--data".into(), directory.into()];
         let principal = if role == "meta" { Principal::meta(*server) } else { Principal::chunk(*server) };
         arguments.extend(["--credential".into(), credentials::path(&self.data, &principal).into()]);
         // A cluster from before join tokens has none.

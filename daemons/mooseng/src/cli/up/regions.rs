@@ -164,6 +164,7 @@ impl Region {
         let servers = self.cluster.addresses();
         for Gateway { principal, address } in &self.gateways {
             let flags = [
+                "server",
                 "gateway",
                 "--listen",
                 address.as_str(),

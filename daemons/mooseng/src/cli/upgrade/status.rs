@@ -1,4 +1,4 @@
-//! The output of `mooseng upgrade status`.
+//! The output of `mooseng cluster upgrade show`.
 
 use crate::cli::output::{count, escaped, or_dash, table};
 use mooseng_admin::tolerance::class_names;
@@ -82,7 +82,7 @@ fn summary(reply: &UpgradeStatusReply) -> String {
         false => format!("servers write the formats of level {}", reply.level),
     });
     if reply.level < newest.level && behind == 0 && servers().all(|server| state(server) == "running") {
-        parts.push("to end that, run `mooseng upgrade finish`".to_owned());
+        parts.push("to end that, run `mooseng cluster upgrade finish`".to_owned());
     }
     parts.join("; ")
 }

@@ -29,7 +29,7 @@ pub(in crate::cli) struct CreateOptions {
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub(in crate::cli) regions: Vec<String>,
     /// The metadata group in this region [default: the least loaded one]
-    #[arg(long)]
+    #[arg(long = "raft-group", value_name = "GROUP")]
     pub(in crate::cli) group: Option<u64>,
 }
 
@@ -40,7 +40,7 @@ pub(in crate::cli) struct JoinOptions {
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub(in crate::cli) cache_size: Option<u64>,
     /// The metadata group in this region [default: the least loaded one]
-    #[arg(long)]
+    #[arg(long = "raft-group", value_name = "GROUP")]
     pub(in crate::cli) group: Option<u64>,
 }
 
@@ -77,7 +77,7 @@ pub(in crate::cli) async fn join(
         && let Err(problem) = move_slot(own, volume, group).await
     {
         return Err(failed(format!(
-            "group {group} cannot take volume {path}: {problem}; choose another with --group"
+            "group {group} cannot take volume {path}: {problem}; choose another with --raft-group"
         )));
     }
     let volume = own.operator.join_volume(path, limits).await.map_err(failed)?;
@@ -120,7 +120,7 @@ fn mover(own: &RegionSession<'_>) -> Mover {
 
 async fn choose_group(own: &RegionSession<'_>, requested: Option<u64>) -> Result<u64, CliError> {
     if let Some(group) = requested {
-        return mover(own).check_group("group", group).await.map(|()| group);
+        return mover(own).check_group("raft-group", group).await.map(|()| group);
     }
     let groups = mover(own).balance(None).await?.groups;
     Ok(groups
@@ -143,6 +143,6 @@ async fn move_slot(own: &RegionSession<'_>, volume: VolumeId, group: u64) -> Res
 async fn place(own: &RegionSession<'_>, volume: VolumeId, path: &str, group: u64) -> Result<(), CliError> {
     let Err(problem) = move_slot(own, volume, group).await else { return Ok(()) };
     Err(failed(format!(
-        "volume {path} works, but has not moved: {problem}; run `mooseng slot move {path} --to {group}`"
+        "volume {path} works, but has not moved: {problem}; run `mooseng cluster slot move {path} --to {group}`"
     )))
 }

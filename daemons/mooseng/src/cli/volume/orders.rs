@@ -15,7 +15,7 @@ use serde_json::json;
 use std::time::Duration;
 
 const UNSENT_NOTE: &str = "files that another region has not sent stay only there; when it is back, run \
-                           `mooseng status` and `mooseng conflict ls` in that region";
+                           `mooseng status` and `mooseng volume conflict ls` in that region";
 
 #[derive(Args)]
 pub(super) struct Subject {
@@ -23,6 +23,7 @@ pub(super) struct Subject {
     volume: PathOr<u16>,
     /// Fail after this time, and say what is missing
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_lifetime)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "1h")]
     wait: Duration,
 }
 
@@ -30,12 +31,12 @@ pub(super) struct Subject {
 pub(super) enum VolumeOrder {
     /// Wait until every region has all changes that any region has committed
     Sync(Subject),
-    /// Compare the tree with that of every other region; the exit code is 1 if they differ
+    /// Compare the tree with that of every other region; the exit code is 2 if they differ
     Verify {
         #[command(flatten)]
         subject: Subject,
         /// Also read and compare all bytes
-        #[arg(long)]
+        #[arg(long = "contents")]
         data: bool,
     },
     /// Make this region the home
@@ -59,7 +60,7 @@ pub(super) enum VolumeOrder {
         consent: Consent,
     },
     /// Stop sharing the volume with a region
-    RemoveRegion {
+    Unshare {
         #[command(flatten)]
         subject: Subject,
         name: String,
@@ -97,7 +98,7 @@ pub(super) async fn run(
                 && !found.is_empty()
             {
                 differences(own, &found).await?.print(is_json)?;
-                return Err(failed(format!(
+                return Err(CliError::Found(format!(
                     "{path} differs; run `mooseng volume resync` in the region that is wrong"
                 )));
             }
@@ -129,7 +130,7 @@ pub(super) async fn run(
                 format!("{path} is resynced; {target} has {}", count(unsent.len() as u64, "unsent file"))
             }
         }
-        VolumeOrder::RemoveRegion { subject, name, force, .. } => {
+        VolumeOrder::Unshare { subject, name, force, .. } => {
             let region = own.find_region(name).await?;
             subject.order(own, Order::RemoveMember { volume, region, is_forced: *force }).await?;
             format!("{name} no longer shares {path}")
@@ -167,12 +168,14 @@ impl VolumeOrder {
             Self::Resync { consent, .. } => {
                 let effect =
                     format!("Another region's state replaces {path} here. Unsent files go to /lost+found.");
-                consent.ask_on_terminal(&effect).await
+                consent.ask(&effect).await
             }
-            Self::RemoveRegion { name, force: true, consent, .. } => {
-                consent
-                    .ask_on_terminal(&format!("{name} leaves {path}. Its unsent changes never arrive."))
-                    .await
+            Self::Promote { consent, .. } => {
+                consent.announce(&format!("Writes to {path} will run in this region."))
+            }
+            Self::Unshare { name, force, consent, .. } => {
+                let loss = if *force { " Its unsent changes never arrive." } else { "" };
+                consent.ask(&format!("{name} leaves {path}.{loss}")).await
             }
             Self::Rm { consent, .. } => {
                 consent
@@ -191,7 +194,7 @@ impl VolumeOrder {
             | Self::Verify { subject, .. }
             | Self::Promote { subject, .. }
             | Self::Resync { subject, .. }
-            | Self::RemoveRegion { subject, .. } => &subject.volume,
+            | Self::Unshare { subject, .. } => &subject.volume,
             Self::Rm { volume, .. } => volume,
         }
     }

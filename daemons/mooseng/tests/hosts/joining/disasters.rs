@@ -40,7 +40,7 @@ impl Runbook {
         assert_eq!(PAGE.matches("```sh\n").count(), Step::RecoverAgain as usize + 1);
         let mut nodes = build_three_impatient();
         nodes.iter_mut().for_each(|node| node.servers.reverse());
-        nodes[0].run(&["group", "split", "1"]);
+        nodes[0].run(&["cluster", "group", "split", "1"]);
         Self { nodes, backups: TempDir::fresh() }
     }
 
@@ -54,9 +54,16 @@ impl Runbook {
                 "systemctl stop mooseng-meta" => self.nodes[host].servers.truncate(1),
                 "systemctl start mooseng-meta" => {
                     let node = &mut self.nodes[host];
-                    node.spawn(&["meta", "--config", node.file("node.toml").to_str().expect("UTF-8")]);
+                    node.spawn(&[
+                        "server",
+                        "meta",
+                        "--config",
+                        node.file("host.toml").to_str().expect("UTF-8"),
+                    ]);
                 }
-                "mooseng fsck" => drop(wait_for("fsck is clean", run, |output| output.status.success())),
+                "mooseng cluster fsck" => {
+                    drop(wait_for("fsck is clean", run, |output| output.status.success()))
+                }
                 _ => printed += &stdout(run()),
             }
         }
@@ -72,7 +79,7 @@ impl Runbook {
             .replace("$(hostname)", &node.name);
         let template = node.command(&[]);
         let mut shell = Command::new("sh");
-        shell.args(["-c", &format!("mooseng() {{ echo yes | \"$BINARY\" \"$@\"; }}; {line}")]);
+        shell.args(["-c", &format!("mooseng() {{ case $2 in recover|confirm) set -- \"$@\" --yes;; esac; \"$BINARY\" \"$@\"; }}; {line}")]);
         shell.envs(template.get_envs().filter_map(|(name, value)| Some((name, value?))));
         shell
             .env("BINARY", template.get_program())
@@ -146,22 +153,23 @@ fn the_runbook_restores_the_right_backup_after_a_wrong_one_and_revokes_again() {
     let mut book = Runbook::start();
     let [backup, older, newer, anna] = ["mooseng.backup", "older", "newer", "anna.pem"]
         .map(|name| format!("{}/{name}", book.backups.as_str()));
-    let token = token_in(&book.nodes[0].run(&["credential", "token", "operator/anna"]));
-    book.nodes[0].run(&["credential", "fetch", &token, "--out", &anna]);
-    let as_anna = |node: &Node| node.output(&["ns", "ls", "/", "--credential", &anna, "--timeout", "5s"]);
+    let token = token_in(&book.nodes[0].run(&["token", "create", "operator/anna"]));
+    book.nodes[0].run(&["token", "redeem", &token, "--out", &anna]);
+    let as_anna =
+        |node: &Node| node.output(&["debug", "ns", "ls", "/", "--credential", &anna, "--timeout", "5s"]);
     stdout(as_anna(&book.nodes[0]));
-    book.nodes[0].run(&["access", "grant", "stolen", "/", "rw"]);
+    book.nodes[0].run(&["export", "create", "stolen", "/", "rw"]);
     let laptop = Laptop::mount(&book.nodes[0], "writer");
     for (number, file) in [(0, &older), (1, &newer)] {
         write(&laptop, number);
-        book.nodes[0].run(&["backup", file]);
+        book.nodes[0].run(&["backup", "create", file]);
         fs::remove_dir_all(laptop.point.path().join(number.to_string())).expect("rm");
     }
     drop(laptop);
-    book.nodes[0].run(&["access", "revoke", "stolen"]);
-    book.nodes[0].run(&["credential", "revoke", "operator/anna", "--yes"]);
+    book.nodes[0].run(&["export", "rm", "stolen"]);
+    book.nodes[0].run(&["security", "credential", "revoke", "operator/anna", "--yes"]);
     book.nodes[2].servers.clear();
-    book.nodes[0].run(&["node", "remove", "node3", "--force", "--wait", "--yes"]);
+    book.nodes[0].run(&["host", "rm", "node3", "--force", "--wait", "--yes"]);
     let stored =
         || book.shell(1, "grep -r --include=revocations host-3 /var/lib/").output().expect("sh starts");
     wait_for("a chunk server stores the revocations", stored, |output| output.status.success());
@@ -171,26 +179,28 @@ fn the_runbook_restores_the_right_backup_after_a_wrong_one_and_revokes_again() {
         assert!(book.restore().contains("operator/anna"));
         let first = &book.nodes[0];
         let is_revoked = |listed: &String| !listed.contains("anna") && !listed.contains("host-3");
-        wait_for("they are revoked again", || first.run(&["credential", "ls"]), is_revoked);
+        wait_for("they are revoked again", || first.run(&["security", "credential", "ls"]), is_revoked);
         let is_revoked = |listed: &String| listed.contains("writer") && !listed.contains("stolen");
-        wait_for("the export is revoked again", || first.run(&["access", "ls"]), is_revoked);
+        wait_for("the export is revoked again", || first.run(&["export", "ls"]), is_revoked);
         assert!(failure(as_anna(first)).1.contains("was removed"));
-        assert!(failure(first.output(&["backup", &newer])).1.contains("not confirmed yet"));
-        assert!(failure(first.output(&["node", "retire", "103"])).1.contains("cluster confirm"));
+        assert!(failure(first.output(&["backup", "create", &newer])).1.contains("not confirmed yet"));
+        assert!(failure(first.output(&["disk", "rm", "103", "--yes"])).1.contains("cluster confirm"));
         assert!(
-            failure(first.output(&["node", "retire", "103", "--force", "--yes"]))
-                .1
-                .contains("cluster confirm")
+            failure(first.output(&["disk", "rm", "103", "--force", "--yes"])).1.contains("cluster confirm")
         );
         wait_for(
             "fsck is clean",
-            || first.output(&["fsck", "--timeout", "2s"]),
+            || first.output(&["cluster", "fsck", "--timeout", "2s"]),
             |output| output.status.success(),
         );
         assert_eq!(readable(first), [number]);
     }
     book.follow(Step::Confirm, 0);
     let first = &book.nodes[0];
-    wait_for("103 is retired", || first.output(&["node", "retire", "103"]), |output| output.status.success());
-    wait_for("the dead host has left", || first.run(&["node", "ls"]), |hosts| !hosts.contains("node3"));
+    wait_for(
+        "103 is retired",
+        || first.output(&["disk", "rm", "103", "--yes"]),
+        |output| output.status.success(),
+    );
+    wait_for("the dead host has left", || first.run(&["host", "ls"]), |hosts| !hosts.contains("node3"));
 }

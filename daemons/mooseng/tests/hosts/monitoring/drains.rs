@@ -1,4 +1,4 @@
-//! `mooseng node drain`, `maintenance` and `retire`, and disks that refuse writes or lose parts.
+//! `mooseng disk drain`, `maintenance` and `rm`, and disks that refuse writes or lose parts.
 
 use super::{CONTENTS, Watched};
 use crate::binary::{failure, mooseng, stdout};
@@ -31,14 +31,14 @@ fn a_chunk_server_is_drained_and_retired() {
     let leaving = cluster.write(&mount, "/single", "copies=1")[0];
     cluster.write(&mount, "/triple", "copies=3,strict");
     let number = &cluster.hosts[leaving].number.clone();
-    cluster.expect_refusal(&["node", "drain", "777"], "777");
-    cluster.expect_refusal(&["node", "retire", number], "still holds parts (2)");
+    cluster.expect_refusal(&["disk", "drain", "777"], "777");
+    cluster.expect_refusal(&["disk", "rm", number, "--yes"], "still holds parts (2)");
 
     cluster
-        .expect_refusal(&["node", "drain", number, "--wait"], "1 cannot move, because too few other servers");
+        .expect_refusal(&["disk", "drain", number, "--wait"], "1 cannot move, because too few other servers");
     cluster.expect(1, &["is draining: 1 part (97.7 KiB) left", "0 slices under-replicated"]);
     cluster.expect_metric("mooseng_cluster_drain_parts_blocked 1");
-    stdout(cluster.run(&["node", "drain", number, "--cancel"]));
+    stdout(cluster.run(&["disk", "drain", number, "--cancel"]));
     cluster.expect(0, &[]);
     cluster.expect_log(&format!("chunk server {number} is no longer draining"));
 
@@ -46,9 +46,9 @@ fn a_chunk_server_is_drained_and_retired() {
     cluster.http.push(crate::support::address().to_string());
     cluster.start_host(4);
     cluster.expect(0, &["4 of 4 alive"]);
-    assert!(stdout(cluster.run(&["node", "drain", number, "--wait"])).contains("is drained"));
+    assert!(stdout(cluster.run(&["disk", "drain", number, "--wait"])).contains("is drained"));
     cluster.expect(0, &[&format!("server {number} is drained")]);
-    stdout(cluster.run(&["node", "retire", number]));
+    stdout(cluster.run(&["disk", "rm", number, "--yes"]));
     cluster.hosts[leaving].stop();
     cluster.start_host(leaving);
     cluster.expect_log("was removed; to use its disk again");
@@ -72,7 +72,7 @@ fn maintenance_delays_the_repair_of_slices_that_can_bear_another_loss() {
     let double = cluster.write(&mount, "/double", "copies=2,strict");
     let away = *double.iter().find(|host| triple.contains(host)).expect("a common server");
     let number = &cluster.hosts[away].number.clone();
-    stdout(cluster.run(&["node", "maintenance", number, "1d"]));
+    stdout(cluster.run(&["disk", "maintenance", number, "1d"]));
     cluster.expect(0, &[&format!("server {number} is in maintenance for another 2")]);
     cluster.expect_metric("mooseng_cluster_chunk_servers_in_maintenance 1");
     cluster.stop(away);
@@ -80,9 +80,9 @@ fn maintenance_delays_the_repair_of_slices_that_can_bear_another_loss() {
     cluster.expect(1, &["has been silent", "1 slice under-replicated, 0 at risk"]);
     assert_eq!(cluster.hosts_of("/triple"), triple);
 
-    stdout(cluster.run(&["node", "maintenance", number, "1s"]));
+    stdout(cluster.run(&["disk", "maintenance", number, "1s"]));
     cluster.expect(1, &["is lost", "0 slices under-replicated"]);
-    stdout(cluster.run(&["node", "retire", number]));
+    stdout(cluster.run(&["disk", "rm", number, "--yes"]));
     cluster.expect(0, &["3 of 3 alive"]);
 }
 
@@ -115,10 +115,10 @@ fn a_disk_that_refuses_writes_and_its_lost_parts_are_reported() {
     cluster.start_host(broken);
     let info = || {
         let mut command =
-            mooseng(&["file", "info", "-v", "--metadata", &cluster.metadata, "--timeout", "2m"]);
+            mooseng(&["file", "show", "-v", "--metadata", &cluster.metadata, "--timeout", "2m"]);
         stdout(command.arg(name).output().expect("the binary starts"))
     };
     let text =
-        wait_for("`file info` shows the loss", info, |text| text.contains("part 0 is damaged or missing on"));
+        wait_for("`file show` shows the loss", info, |text| text.contains("part 0 is damaged or missing on"));
     assert!(text.contains("0 parts alive, 1 needed"), "{text}");
 }

@@ -10,7 +10,9 @@ use std::collections::BTreeSet;
 use std::fs;
 
 fn wait_for_three_voters_in_each_group(cluster: &Watched) {
-    let list = || serde_json::from_slice(&cluster.run(&["group", "ls", "--json"]).stdout).unwrap_or_default();
+    let list = || {
+        serde_json::from_slice(&cluster.run(&["cluster", "group", "ls", "--json"]).stdout).unwrap_or_default()
+    };
     let groups = wait_for("each group has three voters", list, |groups: &Vec<Value>| {
         !groups.is_empty() && groups.iter().all(|group| group["voters_available"] == 3)
     });
@@ -30,9 +32,9 @@ fn a_survivor_starts_a_new_group_that_the_old_majority_joins() {
     drop(old_mount);
     cluster.hosts[2].stop();
     cluster.start_host(0);
-    stdout(cluster.run(&["ns", "mkdir", "/lost"]));
+    stdout(cluster.run(&["debug", "ns", "mkdir", "/lost"]));
     // Its inode may be in another group, which has logged it once it can be read.
-    stdout(cluster.run(&["ns", "stat", "/lost"]));
+    stdout(cluster.run(&["debug", "ns", "stat", "/lost"]));
 
     let data = cluster.hosts[2].data();
     let recover = |options: &[&str]| {
@@ -58,7 +60,7 @@ fn a_survivor_starts_a_new_group_that_the_old_majority_joins() {
     assert!(failure(cluster.run(&["cluster", "confirm"])).1.contains("not confirmed"));
     stdout(cluster.run(&["cluster", "confirm", "--yes"]));
     cluster.expect(0, &["1 of 1 voters", "2 of 2 alive"]);
-    stdout(cluster.run(&["ns", "mkdir", "/new"]));
+    stdout(cluster.run(&["debug", "ns", "mkdir", "/new"]));
     (0..2).for_each(|index| cluster.start_host(index));
     for host in &cluster.hosts[..2] {
         wait_for("the old replica is fenced", || host.log(), |log| log.contains("discarding all replicas"));
@@ -66,7 +68,7 @@ fn a_survivor_starts_a_new_group_that_the_old_majority_joins() {
     }
     wait_for_three_voters_in_each_group(&cluster);
     cluster.hosts[2].stop();
-    let listed = stdout(cluster.run(&["ns", "ls", "/"]));
+    let listed = stdout(cluster.run(&["debug", "ns", "ls", "/"]));
     assert_eq!(listed.lines().collect::<BTreeSet<_>>(), ["kept", "new"].into());
     assert!(fs::read(cluster.mount(&[]).point.path().join("kept")).expect("read") == CONTENTS);
     assert_eq!(inodes_in_replaced_replicas(&cluster.hosts[1].data()), 3, "`/`, `/kept` and `/lost`");
@@ -74,7 +76,7 @@ fn a_survivor_starts_a_new_group_that_the_old_majority_joins() {
 
 fn the_first_start_is_refused_after_the_old_majority_has_served(cluster: &mut Watched) {
     (0..2).for_each(|index| cluster.start_host(index));
-    stdout(cluster.run(&["ns", "stat", "/lost"]));
+    stdout(cluster.run(&["debug", "ns", "stat", "/lost"]));
     // The second start finds no old server.
     for refusals in 1..=2 {
         cluster.start_host(2);

@@ -1,4 +1,4 @@
-//! `mooseng set`.
+//! `mooseng config ls`.
 
 use super::Watched;
 use crate::binary::stdout;
@@ -8,48 +8,57 @@ use serde_json::json;
 fn a_setting_reaches_running_and_restarted_chunk_servers_until_it_is_reset() {
     let mut cluster = Watched::start(&[1, 101, 102], "1d");
     for (arguments, phrase) in [
-        (["set", "repair.speed", "9MiB/s"], "no setting `repair.speed`; use one of repair.rate, scrub.rate"),
-        (["set", "repair.rate", "fast"], "repair.rate: `fast` does not begin with a number; write a rate"),
-        (["set", "repair.rate", "1MiB/s"], "would nearly stop repair; use 4MiB/s or more"),
-        (["set", "repair.share", "101"], "repair.share: 101% is out of range; use 1% to 100%"),
-        (["set", "repair.share", "half"], "`half` is not a whole number; write a share"),
-        (["set", "workers.label", "safe"], "no disk has the label `safe`"),
-        (["set", "metadata.voters", "4"], "metadata.voters: 4 is not possible; use 3 or 5"),
+        (
+            ["config", "set", "repair.speed", "9MiB/s"],
+            "no setting `repair.speed`; use one of repair.rate, scrub.rate",
+        ),
+        (
+            ["config", "set", "repair.rate", "fast"],
+            "repair.rate: `fast` does not begin with a number; write a rate",
+        ),
+        (["config", "set", "repair.rate", "1MiB/s"], "would nearly stop repair; use 4MiB/s or more"),
+        (["config", "set", "repair.share", "101"], "repair.share: 101% is out of range; use 1% to 100%"),
+        (["config", "set", "repair.share", "half"], "`half` is not a whole number; write a share"),
+        (["config", "set", "workers.label", "safe"], "no disk has the label `safe`"),
+        (["config", "set", "metadata.voters", "4"], "metadata.voters: 4 is not possible; use 3 or 5"),
     ] {
         cluster.expect_refusal(&arguments, phrase);
     }
     assert_eq!(
-        cluster.json(&["set"]),
+        cluster.json(&["config", "ls"]),
         json!({ "repair.rate": null, "scrub.rate": null, "repair.share": null, "metadata.voters": null,
             "backups.held": null, "workers.label": null, "points.keep": null })
     );
 
-    assert!(stdout(cluster.run(&["node", "label", "101", "safe", "a"])).ends_with(", a, safe\n"));
-    assert_eq!(cluster.json(&["set", "workers.label", "safe"]), json!({ "workers.label": "safe" }));
-    cluster.expect_refusal(&["node", "label", "101", "safe", "--remove"], "no worker would be left");
-    cluster.expect_refusal(&["node", "label", "101", "hdd"], "follows the kind of a disk");
-    stdout(cluster.run(&["set", "workers.label", "default"]));
-    assert!(stdout(cluster.run(&["node", "label", "101", "safe", "--remove"])).ends_with(", a\n"));
+    assert!(stdout(cluster.run(&["disk", "label", "101", "safe", "a"])).ends_with(", a, safe\n"));
+    assert_eq!(cluster.json(&["config", "set", "workers.label", "safe"]), json!({ "workers.label": "safe" }));
+    cluster.expect_refusal(&["disk", "label", "101", "safe", "--remove"], "no worker would be left");
+    cluster.expect_refusal(&["disk", "label", "101", "hdd"], "follows the kind of a disk");
+    stdout(cluster.run(&["config", "reset", "workers.label"]));
+    assert!(stdout(cluster.run(&["disk", "label", "101", "safe", "--remove"])).ends_with(", a\n"));
 
-    assert!(stdout(cluster.run(&["set", "repair.rate", "200MiB/s"])).contains("repair.rate  200.0 MiB/s"));
+    assert!(
+        stdout(cluster.run(&["config", "set", "repair.rate", "200MiB/s"]))
+            .contains("repair.rate  200.0 MiB/s")
+    );
     cluster.expect_metric("mooseng_chunk_repair_limit_bytes_per_second 209715200");
     cluster.expect_log("repair.rate is now 209715200 bytes per second");
 
     cluster.expect_metric("mooseng_chunk_repair_share_percent 25");
-    assert!(stdout(cluster.run(&["set", "repair.share", "40%"])).contains("repair.share  40%"));
+    assert!(stdout(cluster.run(&["config", "set", "repair.share", "40%"])).contains("repair.share  40%"));
     cluster.expect_metric("mooseng_chunk_repair_share_percent 40");
 
-    stdout(cluster.run(&["set", "scrub.rate", "2MiB"]));
+    stdout(cluster.run(&["config", "set", "scrub.rate", "2MiB"]));
     cluster.hosts.iter_mut().for_each(|host| host.stop());
     (0..3).for_each(|index| cluster.start_host(index));
     cluster.expect(0, &["2 of 2 alive"]);
     assert_eq!(
-        cluster.json(&["set"]),
+        cluster.json(&["config", "ls"]),
         json!({ "repair.rate": 200 << 20, "scrub.rate": 2 << 20, "repair.share": 40, "metadata.voters": null,
             "backups.held": null, "workers.label": null, "points.keep": null })
     );
     cluster.expect_metric("mooseng_chunk_scrub_limit_bytes_per_second 2097152");
 
-    assert_eq!(cluster.json(&["set", "repair.rate", "default"]), json!({ "repair.rate": null }));
+    assert_eq!(cluster.json(&["config", "reset", "repair.rate"]), json!({ "repair.rate": null }));
     cluster.expect_metric("mooseng_chunk_repair_limit_bytes_per_second 104857600");
 }

@@ -52,7 +52,7 @@ fn mount_options(page: &mut Roff) {
     item(
         page,
         "config=FILE",
-        "The settings file; by default /etc/mooseng/node.toml for a mooseng:/PATH source",
+        "The settings file; by default /etc/mooseng/host.toml for a mooseng:/PATH source",
     );
     item(page, "hard", "The default: without servers, calls wait. The opposite of soft");
     for key in keys() {

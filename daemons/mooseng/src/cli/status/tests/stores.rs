@@ -69,8 +69,8 @@ fn a_lost_server_gets_the_remedies_for_an_unmounted_and_an_empty_disk() {
         set_liveness(survey, ChunkServerLiveness::Lost);
     };
     check(Level::Warning, "check that its disk is mounted", lose);
-    check(Level::Warning, "empty disk needs `mooseng chunk --create`", lose);
-    check(Level::Warning, "empty disk needs `mooseng node add-disk DIRECTORY`", |survey| {
+    check(Level::Warning, "empty disk needs `mooseng server chunk --create`", lose);
+    check(Level::Warning, "empty disk needs `mooseng disk add DIRECTORY`", |survey| {
         survey.hosts.push(host_with_disk(101));
         lose(survey);
     });
@@ -132,7 +132,7 @@ fn an_old_scrub_and_a_label_without_workers_are_warnings() {
 
 #[test]
 fn short_memory_names_the_token_for_metadata_hosts() {
-    check(Level::Warning, "`mooseng node token --with-metadata`", |survey| {
+    check(Level::Warning, "`mooseng token create host --with-metadata`", |survey| {
         survey.hosts.push(host_with_disk(101));
         let memory = status(survey, 1).memory.get_or_insert_default();
         memory.used = 85;
@@ -176,7 +176,7 @@ fn one_chunk_server_of_a_later_generation_is_an_error() {
             set_liveness(survey, liveness);
             survey.chunks.insert(101, Ok(ChunkStatusReply { generation: 9, ..Default::default() }));
             let text = printed(survey);
-            assert!(!text.contains("retire") && !text.contains("`mooseng chunk`"), "{text}");
+            assert!(!text.contains("retire") && !text.contains("`mooseng server chunk`"), "{text}");
         });
     }
 }

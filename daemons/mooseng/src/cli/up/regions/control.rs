@@ -1,4 +1,4 @@
-//! Executes `mooseng wan`. A command and its reply are JSON on an abstract Unix socket, which is named after a metadata
+//! Executes `mooseng debug wan`. A command and its reply are JSON on an abstract Unix socket, which is named after a metadata
 //! server's address. Only root and the user of `up` get a reply.
 
 use super::relay::{self, Direction};

@@ -1,15 +1,20 @@
-//! `mooseng file ls`: lists the paths of files whose data are unreadable, at risk or incomplete.
+//! `mooseng file find`: lists the paths behind an ID, or those of files whose data are unreadable, at risk or incomplete.
 
-use crate::cli::client::{ClientSettings, run_client};
+use super::which::{self, Id};
+use crate::cli::client::{parse_subcommand, run_client};
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::output::{path_text, print_bytes, print_line};
-use clap::{ArgGroup, Args};
+use clap::{ArgGroup, ArgMatches, Args};
 use mooseng_net::proto::admin::{FileFilter, FindFilesRequest};
 
+/// Find the paths behind an ID from a log, or those of files whose data are in danger
 #[derive(Args)]
 #[command(group(ArgGroup::new("filter").required(true)))]
-pub(super) struct LsOptions {
+pub(in crate::cli) struct FindOptions {
+    /// An inode number, a slice, a part, or the name of a file in a chunk server's `parts` or a mount's disk cache
+    #[arg(value_parser = Id::parse, group = "filter")]
+    id: Option<Id>,
     /// List files with data that cannot be read now
     #[arg(long, group = "filter")]
     unreadable: bool,
@@ -20,14 +25,21 @@ pub(super) struct LsOptions {
     #[arg(long, group = "filter")]
     incomplete: bool,
     /// Print paths unescaped, and end each with a null byte, for `xargs -0`
-    #[arg(long, short = '0')]
+    #[arg(long, short = '0', conflicts_with = "id")]
     null: bool,
+    /// Print JSON
+    #[arg(long, requires = "id")]
+    json: bool,
 }
 
-pub(super) fn run(settings: ClientSettings, options: &LsOptions) -> Result<(), CliError> {
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, options) = parse_subcommand::<FindOptions>(matches)?;
+    if let Some(id) = options.id {
+        return which::run(settings, id, options.json);
+    }
     let (filter, state) = match options {
-        LsOptions { unreadable: true, .. } => (FileFilter::Unreadable, "unreadable"),
-        LsOptions { incomplete: true, .. } => (FileFilter::Incomplete, "incomplete"),
+        FindOptions { unreadable: true, .. } => (FileFilter::Unreadable, "unreadable"),
+        FindOptions { incomplete: true, .. } => (FileFilter::Incomplete, "incomplete"),
         _ => (FileFilter::AtRisk, "at risk"),
     };
     run_client(settings, async |env, settings| {
