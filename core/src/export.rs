@@ -79,7 +79,7 @@ impl Export {
         name.rsplit_once('.').map_or(name, |(name, _suffix)| name)
     }
 
-    /// The rule, the classes and the broker, as `mooseng access grant` takes them.
+    /// The rule, the classes and the broker, as `mooseng export create` takes them.
     pub fn options(&self) -> String {
         let mut options = self.rule.to_string();
         if !self.classes.is_empty() {
@@ -159,7 +159,7 @@ impl Squash {
     }
 }
 
-/// As the options of `mooseng access grant`.
+/// As the options of `mooseng export create`.
 impl fmt::Display for ExportRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} squash={}", if self.writable { "rw" } else { "ro" }, self.squash.as_str())?;

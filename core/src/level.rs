@@ -69,7 +69,7 @@ impl LevelRange {
         let remedy = match level {
             _ if self.contains(level) => return Ok(()),
             _ if level > self.newest => "install a newer version of MooseNG",
-            _ => "run an older version of MooseNG, and `mooseng upgrade finish` with it",
+            _ => "run an older version of MooseNG, and `mooseng cluster upgrade finish` with it",
         };
         Err(format!("{subject} has format level {level}, and this build supports {self}; {remedy}"))
     }
@@ -92,7 +92,7 @@ mod tests {
         assert_eq!((check(2), check(3)), (Ok(()), Ok(())));
         let above = "the cluster has format level 4, and this build supports levels 2 to 3; install a newer";
         assert!(check(4).unwrap_err().starts_with(above));
-        assert!(check(1).unwrap_err().ends_with("`mooseng upgrade finish` with it"));
+        assert!(check(1).unwrap_err().ends_with("`mooseng cluster upgrade finish` with it"));
     }
 
     #[test]

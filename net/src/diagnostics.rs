@@ -1,4 +1,4 @@
-//! A server's side of `mooseng report`. The owner of its process supplies the texts.
+//! A server's side of `mooseng debug report`. The owner of its process supplies the texts.
 
 use crate::proto::support::{
     ListDiagnosticsReply, ListDiagnosticsRequest, ReadDiagnosticReply, ReadDiagnosticRequest, Support,

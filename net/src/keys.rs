@@ -66,7 +66,7 @@ impl KeyClient {
 }
 
 pub fn unknown_key(name: &KeyName) -> Status {
-    Status::new(Code::Invalid, format!("name: there is no key {name}; see `mooseng key ls`"))
+    Status::new(Code::Invalid, format!("name: there is no key {name}; see `mooseng security key ls`"))
 }
 
 impl KeyReport {

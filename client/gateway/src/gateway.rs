@@ -130,7 +130,7 @@ impl Gateway {
             for key in &view.federation.accepted {
                 if member_in(&self.volume(*key)?.status().await?, region).is_some() {
                     return Err(Failure::refused(format!(
-                        "another region has the number of {}; remove one of them with `mooseng region remove`",
+                        "another region has the number of {}; remove one of them with `mooseng region rm`",
                         view.name(region)
                     )));
                 }

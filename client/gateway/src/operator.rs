@@ -30,7 +30,7 @@ use token::Token;
 const STEP_MAX: Duration = Duration::from_secs(30);
 const CALL_MAX: Duration = Duration::from_secs(5);
 const BACKLOG_BYTES_MAX: u64 = 1 << 30;
-const NO_GATEWAY: &str = "this cluster has no gateway; start `mooseng gateway`";
+const NO_GATEWAY: &str = "this cluster has no gateway; start `mooseng server gateway`";
 const WAY_BACK: &str =
     "; if the region is `leaving` now, repeat this command, or undo it there with `mooseng volume join`";
 

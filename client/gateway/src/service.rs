@@ -193,7 +193,9 @@ async fn admit(gateway: &Gateway, joiner: Joiner) -> Result<FederationReply, Fai
     let hash = *blake3::hash(&secret).as_bytes();
     let known = gateway.view_changed.until(|| gateway.view().federation.tokens.contains_key(&hash));
     if timeout(&gateway.env, 12 * REPORT_INTERVAL, known).await.is_err() {
-        return Err(Failure::refused("token: is unknown or expired; run `mooseng region token` again"));
+        return Err(Failure::refused(
+            "token: is unknown or expired; run `mooseng token create region` again",
+        ));
     }
     let authority =
         contact.authorities.first().cloned().ok_or_else(|| Failure::refused("the region has no CA"))?;

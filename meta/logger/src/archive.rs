@@ -1,7 +1,7 @@
 //! The archive: backups, and the entries of all groups from there on. It does not look into entries.
 //!
 //! ```text
-//! archive/0000000001.backup   as `mooseng backup` writes it; the logs from this number on continue it
+//! archive/0000000001.backup   as `mooseng backup create` writes it; the logs from this number on continue it
 //! archive/0000000001.log      closed, and never changed again
 //! archive/0000000002.open     the log that is being written
 //! ```

@@ -21,9 +21,9 @@ pub enum RestoreError {
     Replay { file: String, error: ReplayError },
     #[error("has no archive; name the data directory of a metalogger, or a copy of it")]
     NoArchive,
-    #[error("has no backup of generation {0}; see `mooseng archive ls`")]
+    #[error("has no backup of generation {0}; see `mooseng backup show`")]
     NoGeneration(u64),
-    #[error("the archive lacks entries of restore point {0}; see `mooseng archive verify`")]
+    #[error("the archive lacks entries of restore point {0}; see `mooseng backup verify`")]
     Unreachable(u64),
 }
 

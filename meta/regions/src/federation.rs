@@ -52,7 +52,7 @@ fn execute(
             let is_valid = federation.tokens.get_mut(hash).is_some_and(|token| {
                 token.expires > time && *token.used_by.get_or_insert_with(|| authority.clone()) == *authority
             });
-            require(is_valid, "token: is unknown, used or expired; run `mooseng region token` again")?;
+            require(is_valid, "token: is unknown, used or expired; run `mooseng token create region` again")?;
         }
         FederationCommand::Joined { region, table } => join(federation, *region, table)?,
         FederationCommand::Edit(change) => edit(federation, change)?,

@@ -116,7 +116,7 @@ impl Admin for AdminService {
         {
             let (_, _, state) = self.server.leading().await?;
             if !state.disks.all().any(|(_, disk)| disk.is_in(Some(label))) {
-                let remedy = format!("run `mooseng node label HOST {label}` first");
+                let remedy = format!("run `mooseng host label HOST {label}` first");
                 return Err(Status::invalid(format!("{name}: no disk has the label `{label}`; {remedy}")));
             }
         }
@@ -165,7 +165,7 @@ impl Admin for AdminService {
         Err(Status::invalid(match self.server.group()?.propose(CommandKind::Classes(command)).await?.0 {
             Reply::Done => return Ok(SetBucketReply {}),
             Reply::Refused(Refusal::Conflict) => format!(
-                "label: {label} is another bucket; run `mooseng node remove-bucket {label}` on its hosts, or choose \
+                "label: {label} is another bucket; run `mooseng disk bucket rm {label}` on its hosts, or choose \
                  another label"
             ),
             Reply::Refused(Refusal::NoSpace) => {

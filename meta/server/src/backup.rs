@@ -92,7 +92,7 @@ fn require_no_errors(findings: &fsck::Findings) -> Result<(), BackupError> {
         return Ok(());
     }
     let mut why =
-        "`mooseng fsck` reports errors; start all chunk servers and try again, restore another backup, or \
+        "`mooseng cluster fsck` reports errors; start all chunk servers and try again, restore another backup, or \
                    give up those files with --force"
             .to_owned();
     // No listing of the tree shows such a file.

@@ -56,7 +56,10 @@ pub(super) fn requester(call: &Call, proofs: Option<&Proofs>) -> Result<Option<A
 
 pub(super) fn no_export(call: &Call) -> Status {
     let who = call.who.as_ref().map(|who| who.principal.to_string()).unwrap_or_default();
-    Status::new(Code::Denied, format!("{who} has no export; ask for a new token from `mooseng access grant`"))
+    Status::new(
+        Code::Denied,
+        format!("{who} has no export; ask for a new token from `mooseng export create`"),
+    )
 }
 
 impl MetaServer {
@@ -178,7 +181,7 @@ impl Exports for ExportsService {
             && !state.hosts.has_broker(broker)
         {
             return Err(Status::invalid(format!(
-                "broker: is unknown or revoked; run `mooseng credential token {broker}`"
+                "broker: is unknown or revoked; run `mooseng token create {broker}`"
             )));
         }
         let wanted = Export { principal, root, path, rule, classes, broker };

@@ -327,7 +327,7 @@ impl Hosts for HostsService {
         let metadata: Vec<_> =
             state.hosts.members().filter(|(_, host)| host.metadata).map(|(number, _)| number).collect();
         if metadata.len() == 3 && metadata.contains(&host) && !request.force {
-            let why = "host: without it, only one metadata server would vote; use `mooseng node replace`, or --force";
+            let why = "host: without it, only one metadata server would vote; use `mooseng host replace`, or --force";
             return Err(Status::invalid(why));
         }
         self.commit_hosts(HostCommand::Leave { host }).await?;

@@ -41,13 +41,13 @@ fn changed() -> Status {
 fn still_needed(KeyVersionStatus { name, version, replaced, .. }: &KeyVersionStatus, used: KeyUse) -> Status {
     let remedy = if used.held_slices == used.slices {
         "only backups or restore points hold them, so take a new backup and release the older ones; wait until the \
-         points have expired, or release them with `mooseng set points.keep off`"
+         points have expired, or release them with `mooseng config set points.keep off`"
             .to_owned()
     } else if *replaced {
-        "wait until `mooseng key ls` shows that they are rewritten; if they stay, see `mooseng status`"
+        "wait until `mooseng security key ls` shows that they are rewritten; if they stay, see `mooseng status`"
             .to_owned()
     } else {
-        format!("run `mooseng key rotate {name} --rewrite` first")
+        format!("run `mooseng security key rotate {name} --rewrite` first")
     };
     Status::invalid(format!(
         "version: slices ({}) still need version {version} of {name}; {remedy}",
@@ -127,10 +127,10 @@ impl DataKeys {
         match self.group()?.propose(CommandKind::Keys(command)).await?.0 {
             Reply::Done => Ok(()),
             Reply::Refused(Refusal::NotFound) => {
-                Err(Status::invalid("previous: the key has no such version; see `mooseng key ls`"))
+                Err(Status::invalid("previous: the key has no such version; see `mooseng security key ls`"))
             }
             Reply::Refused(Refusal::NoSpace) => Err(Status::invalid(format!(
-                "a cluster keeps at most {KEY_VERSIONS_MAX} key versions; remove some with `mooseng key destroy`"
+                "a cluster keeps at most {KEY_VERSIONS_MAX} key versions; remove some with `mooseng security key destroy`"
             ))),
             _ => Err(changed()),
         }
@@ -217,8 +217,8 @@ impl Keys for KeysService {
     ) -> Result<DestroyKeyVersionsReply, Status> {
         let versions: Option<BTreeSet<KeyVersion>> =
             request.versions.into_iter().map(KeyVersion::from_raw).collect();
-        let versions =
-            versions.ok_or_else(|| Status::invalid("versions: they begin at 1; see `mooseng key ls`"))?;
+        let versions = versions
+            .ok_or_else(|| Status::invalid("versions: they begin at 1; see `mooseng security key ls`"))?;
         self.server.keys.destroy_keys(versions, request.erase).await?;
         self.server.keys.spread_key_changes().await.map(|()| DestroyKeyVersionsReply {})
     }

@@ -316,7 +316,7 @@ async fn identity(
             let seeds: &[Address] = config.join.as_deref().unwrap_or_default();
             if seeds.is_empty() {
                 return Err(MetaServerError(format!(
-                    "{file}: not found; run `mooseng cluster init` or `mooseng node join` first. If this server has lost \
+                    "{file}: not found; run `mooseng cluster init` or `mooseng host join` first. If this server has lost \
                      its disk, name another one with --join"
                 )));
             }

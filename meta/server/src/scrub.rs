@@ -49,9 +49,9 @@ impl Fault {
     fn warning(self) -> String {
         let remedy = match self {
             Self::MasterKey => {
-                "write it again with `mooseng fsck --verify`, or copy it from another metadata host"
+                "write it again with `mooseng cluster fsck --verify`, or copy it from another metadata host"
             }
-            Self::Identity => "check its disk, and replace the host with `mooseng node replace`",
+            Self::Identity => "check its disk, and replace the host with `mooseng host replace`",
             _ => "the server tries to write it again; check its disk and its free space",
         };
         format!("{}, so a restart would fail; {remedy}", self.name())

@@ -122,7 +122,7 @@ impl SlotMovesService {
         }
         if !self.groups().contains(&target) {
             return Err(Status::unavailable(format!(
-                "group {} is not ready; see `mooseng group ls`",
+                "group {} is not ready; see `mooseng cluster group ls`",
                 target.0
             )));
         }

@@ -44,7 +44,7 @@ pub(super) const NO_MEMORY: Denied = Denied::Refused(
 );
 pub(super) const LEVEL_TOO_LOW: Denied = Denied::Refused(
     Code::Unimplemented,
-    "the cluster still writes the formats of an older version; upgrade all servers, then run `mooseng upgrade finish`",
+    "the cluster still writes the formats of an older version; upgrade all servers, then run `mooseng cluster upgrade finish`",
 );
 pub(super) const STORE_FIRST: Denied =
     Denied::Refused(Code::StoreFirst, "store the data on chunk servers first");

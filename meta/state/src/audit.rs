@@ -1,4 +1,4 @@
-//! The hashes of the metaloggers' event files, which the root group keeps for `mooseng audit verify`.
+//! The hashes of the metaloggers' event files, which the root group keeps for `mooseng security audit verify`.
 //!
 //! A metalogger can replace only its latest mark. Whatever it reports, the marks of its last 366 days stay.
 

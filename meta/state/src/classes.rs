@@ -63,7 +63,9 @@ impl State {
             |definition: &ClassDefinition| definition.stages.last().filter(|stage| stage.is_bucket())?.pool;
         if self.keys.current_key(new.key.as_ref()).is_none() {
             if let Some(key) = &new.key {
-                return Err(format!("key: there is no key `{key}`; run `mooseng key create {key}` first"));
+                return Err(format!(
+                    "key: there is no key `{key}`; run `mooseng security key create {key}` first"
+                ));
             }
             if bucket_of(new).is_some() {
                 return Err("key: a bucket takes only encrypted data; name a key with --key".into());

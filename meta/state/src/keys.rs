@@ -142,12 +142,12 @@ impl ClassKeys {
             BTreeSet::from_iter(kept.filter_map(|(_, record)| self.newest.get(&record.name).copied()));
         for version in versions.iter().filter(|version| !self.is_destroyed(**version)) {
             let Some(KeyRecord { name, .. }) = self.record(*version) else {
-                return Err(format!("version: there is no version {version}; see `mooseng key ls`"));
+                return Err(format!("version: there is no version {version}; see `mooseng security key ls`"));
             };
             if active.contains(version) || current.contains(version) {
                 return Err(format!(
                     "version: {version} is the current one of {name}, which new data get; run \
-                     `mooseng key rotate {name} --rewrite` first"
+                     `mooseng security key rotate {name} --rewrite` first"
                 ));
             }
         }

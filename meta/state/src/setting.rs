@@ -1,4 +1,4 @@
-//! Cluster-wide settings, which `mooseng set` changes. A setting that is not set has no record, and each server then
+//! Cluster-wide settings, which `mooseng config ls` changes. A setting that is not set has no record, and each server then
 //! follows its own configuration.
 
 use crate::State;

@@ -279,7 +279,12 @@ impl DiffWalk {
             // The sweep has dropped the record of an inode outside the tree.
             (PastQuestion::Directories { .. }, PastAnswer::Stale) => {}
             (PastQuestion::Compare { .. }, PastAnswer::Unchanged) => {}
-            _ => return Err(Malformed::new("answers", "a snapshot lacks an inode; run `mooseng fsck`")),
+            _ => {
+                return Err(Malformed::new(
+                    "answers",
+                    "a snapshot lacks an inode; run `mooseng cluster fsck`",
+                ));
+            }
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! An operator evicts a session, through the same calls as `mooseng session`.
+//! An operator evicts a session, through the same calls as `mooseng cluster session`.
 
 use super::monitor::Monitor;
 use super::servers::{address, operator, versions};

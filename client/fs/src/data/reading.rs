@@ -210,7 +210,7 @@ impl SliceStore {
         let lost = |what: String| DataError::Lost { slice: info.slice, what };
         let layout = layout_of(info);
         if layout.is_sealed && info.key.and_then(SliceSecret::clear).is_none() {
-            return Err(lost("its key is destroyed; see `mooseng key ls`".to_owned()));
+            return Err(lost("its key is destroyed; see `mooseng security key ls`".to_owned()));
         }
         let implied = BlockTable::implied(layout, info.length).map_err(|error| lost(error.to_string()))?;
         Ok(implied.or_else(|| self.tables.lock().get(info)))

@@ -47,7 +47,7 @@ impl MountContext {
         if *stalls == 1 {
             self.service.set_stalled(true);
             self.env.note(Event::Note(format!(
-                "the write-back of {file} has made no progress for {} s; `mooseng profile` shows what it waits for",
+                "the write-back of {file} has made no progress for {} s; `mooseng debug profile` shows what it waits for",
                 STALL_AFTER.as_secs()
             )));
         }

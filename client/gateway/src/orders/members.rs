@@ -102,9 +102,7 @@ pub(super) async fn configure(
     }
     require_part(volume, &own)?;
     if own.settings.invited.difference(&settings.invited).any(|region| member_in(&own, *region).is_some()) {
-        return Err(Failure::refused(
-            "regions: lacks a member; remove that with `mooseng volume remove-region`",
-        ));
+        return Err(Failure::refused("regions: lacks a member; remove that with `mooseng volume unshare`"));
     }
     if !*is_made {
         volume.request_control(&own, Control::Configure(settings.clone())).await?;

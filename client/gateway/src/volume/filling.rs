@@ -141,7 +141,7 @@ async fn fill(
     if let Some(lost) = lost.filter(|lost| contains(range, *lost)) {
         if !asks_all || !reaches_all() {
             return Err(Failure::unavailable(
-                "only a silent region may still have some data; if it is lost, run `mooseng region remove`",
+                "only a silent region may still have some data; if it is lost, run `mooseng region rm`",
             ));
         }
         return volume.command(VolumeCommand::MarkLost { source, range: lost }).await.map(drop);

@@ -71,7 +71,7 @@ impl Search {
             match Event::parse(line) {
                 Some(event) if self.matches(&event) => found.push(event.to_json()),
                 None if !String::from_utf8_lossy(line).contains(r#","op":"round","#) => {
-                    found.push(gap(piece.time, "a line is damaged; run `mooseng audit verify`"));
+                    found.push(gap(piece.time, "a line is damaged; run `mooseng security audit verify`"));
                 }
                 _ => {}
             }

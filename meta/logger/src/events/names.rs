@@ -67,7 +67,7 @@ impl EventStore {
             None => changed.0.remove(&name),
         };
         if changed.0.len() > NAMES_MAX {
-            let remedy = "end one with `mooseng watch --name NAME --forget`";
+            let remedy = "end one with `mooseng file watch --name NAME --forget`";
             return Err(Status::new(Code::Invalid, format!("name: there are {NAMES_MAX} already; {remedy}")));
         }
         loop {

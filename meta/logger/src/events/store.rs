@@ -256,7 +256,7 @@ impl Appending {
 }
 
 /// Cuts a file after its last intact round, or removes it if it has none. Damage before that round stays for
-/// `audit verify` to find.
+/// `security audit verify` to find.
 async fn recover(env: &Env, file: EventFile) -> Result<Option<(Appending, Round)>, DiskError> {
     let mut reader = LineReader::open(env, &file, 0).await?;
     let mut chain = Chain::default();

@@ -88,8 +88,9 @@ impl Source {
             }
         }
         if self.addresses.is_empty() {
-            failure
-                .get_or_insert("no metalogger with a feed is known; start `mooseng metalogger`".to_owned());
+            failure.get_or_insert(
+                "no metalogger with a feed is known; start `mooseng server metalogger`".to_owned(),
+            );
         }
         let deadline = self.env.clock().now() + LIST_TIMEOUT;
         let clients = self.addresses.iter().map(|address| FeedClient::new(self.channels.to(address)));

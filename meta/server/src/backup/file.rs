@@ -92,7 +92,9 @@ struct Decoder<R> {
 impl<R: Read> Decoder<R> {
     fn header(&mut self) -> Result<ImageInfo, BackupError> {
         if self.bytes(MAGIC.len())? != MAGIC {
-            return Err(BackupError("not a MooseNG backup; name a file that `mooseng backup` wrote".into()));
+            return Err(BackupError(
+                "not a MooseNG backup; name a file that `mooseng backup create` wrote".into(),
+            ));
         }
         let (version, message) = (self.u32()?, self.frame()?);
         if self.u32()? != crc32c_of(&[MAGIC, &version.to_le_bytes(), &frame(&message)]) {

@@ -76,7 +76,7 @@ pub(crate) struct BackupService {
 
 /// Begins a backup, and returns its log index.
 async fn begin(root: &FileServiceHandle) -> Result<u64, Status> {
-    let why = "too many backups were left unfinished; run `mooseng backup --release`, and take a new one";
+    let why = "too many backups were left unfinished; run `mooseng backup release`, and take a new one";
     match root.propose(CommandKind::Backup(BackupCommand::Begin)).await? {
         (Reply::Done, index) => Ok(index),
         _ => Err(Status::invalid(why)),

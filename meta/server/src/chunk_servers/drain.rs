@@ -63,7 +63,7 @@ fn changed(server: ServerId) -> Status {
 fn still_needed(ServerId(number): ServerId, why: StillNeeded) -> Status {
     let line = match why {
         StillNeeded::Parts(parts) => format!(
-            "chunk server {number} still holds parts ({parts}); run `mooseng node drain {number} --wait` first"
+            "chunk server {number} still holds parts ({parts}); run `mooseng disk drain {number} --wait` first"
         ),
         StillNeeded::Slices(slices) => format!(
             "slices ({slices}) cannot be read without chunk server {number}; bring it or other servers back, or give \

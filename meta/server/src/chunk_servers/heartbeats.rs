@@ -83,7 +83,7 @@ impl MetaServer {
         let RegisterChunkServerRequest { address, rack, .. } = request;
         if server.is_bucket() || !state.may_serve(process, server) {
             let why = format!(
-                "server: disk {} does not belong to chunk {process}; add an empty one with `mooseng node add-disk`",
+                "server: disk {} does not belong to chunk {process}; add an empty one with `mooseng disk add`",
                 server.0
             );
             return Err(Status::invalid(why));

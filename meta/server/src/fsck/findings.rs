@@ -56,7 +56,7 @@ impl FindingKind {
             Self::Degraded => {
                 "the cluster rebuilds the parts; if this stays, check the disks and `mooseng status`"
             }
-            Self::Backup => "take a new backup with `mooseng backup FILE`, and release the older ones",
+            Self::Backup => "take a new backup with `mooseng backup create FILE`, and release the older ones",
             Self::Repaired => "the damaged data are no longer in use; check the disks of those servers",
             Self::Server => {
                 "`mooseng status` says how to bring it back; the parts of a lost disk are rebuilt elsewhere"

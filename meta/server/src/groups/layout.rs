@@ -34,7 +34,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 fn no_such_group(group: GroupId) -> Status {
-    Status::invalid(format!("group: there is no group {}; see `mooseng group ls`", group.0))
+    Status::invalid(format!("group: there is no group {}; see `mooseng cluster group ls`", group.0))
 }
 
 /// How many groups a balancer moves at once.

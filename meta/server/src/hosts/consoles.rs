@@ -129,8 +129,11 @@ impl Consoles for ConsolesService {
     }
 
     async fn redeem_sign_in(&self, _: Call, request: RedeemSignInRequest) -> Result<CertifiedKey, Status> {
-        let refused =
-            || Status::invalid("token: is unknown, used or has expired; run `mooseng console login` again");
+        let refused = || {
+            Status::invalid(
+                "token: is unknown, used or has expired; run `mooseng token create console` again",
+            )
+        };
         let hash = TokenSecret(convert::nonce("secret", &request.secret)?).hash();
         let (view, state) = self.server.confirmed_state().await?;
         let grant = &state.hosts.tokens().get(&hash).ok_or_else(refused)?.grant;

@@ -18,7 +18,7 @@ impl HostsService {
         let invalid = |line: &str| Err(Status::invalid(line));
         match &command {
             HostCommand::CreateToken { grant: Grant::SignIn(_) | Grant::Brokered { .. }, .. } => {
-                return invalid("grant: users create their own sign-ins; run `mooseng console login`");
+                return invalid("grant: users create their own sign-ins; run `mooseng token create console`");
             }
             HostCommand::CreateToken { grant: Grant::Client(broker), .. }
                 if broker.role() == Role::Broker =>

@@ -235,7 +235,7 @@ impl Sender<'_> {
                 Some(view) => return Ok(view),
                 None if env.clock().now() >= latest => {
                     return Err(Status::unavailable(
-                        "a client does not return its leases or directories; see `mooseng session ls`",
+                        "a client does not return its leases or directories; see `mooseng cluster session ls`",
                     ));
                 }
                 None => {}

@@ -27,7 +27,7 @@ impl MetaServer {
                 question.open_files = report_of(&clients, session).cloned();
             }
             Subject::Session(session) => {
-                let line = format!("session {session} does not exist; see `mooseng session ls`");
+                let line = format!("session {session} does not exist; see `mooseng cluster session ls`");
                 return Err(Status::invalid(line));
             }
         }
@@ -52,8 +52,7 @@ impl MetaServer {
 
     /// A lookup in a session would recall the delegations on the path, and wait for a holder that hangs.
     async fn resolve_path(&self, root: &State, path: &[u8]) -> Result<InodeId, Status> {
-        let missing =
-            || Status::invalid("path: does not exist; for a removed file, see `mooseng file which`");
+        let missing = || Status::invalid("path: does not exist; for a removed file, see `mooseng file find`");
         let names: Result<Vec<_>, _> = path
             .split(|byte| *byte == b'/')
             .filter(|name| !name.is_empty())

@@ -61,7 +61,7 @@ fn check_stage(
         }
         (Some(redundancy), pool) => check_in_pool(redundancy, pool, disks, is_forced),
         (None, Some(label)) if !root.disks.has_bucket(label) => Err(format!(
-            "no chunk server serves a bucket {label}; run `mooseng node add-bucket`, or add copies=N or ec=K+M for disks"
+            "no chunk server serves a bucket {label}; run `mooseng disk bucket add`, or add copies=N or ec=K+M for disks"
         )),
         (None, _) => Ok(()),
     }
@@ -80,9 +80,7 @@ fn check_in_pool(
         && parts > total
     {
         return Err(match total {
-            0 => format!(
-                "no disk has the label {label}; see `mooseng node ls --disks` and `mooseng node label`"
-            ),
+            0 => format!("no disk has the label {label}; see `mooseng disk ls` and `mooseng host label`"),
             _ => format!(
                 "{class} has {parts} parts on separate disks, but pool {label} has {total} {}; use fewer parts, or add disks",
                 if total == 1 { "disk" } else { "disks" }

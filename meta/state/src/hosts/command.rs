@@ -118,40 +118,38 @@ pub enum HostRefusal {
     UnknownToken,
     #[error("token: is used up; ask an operator for a new one")]
     TokenUsedUp,
-    #[error("token: admits a host; use it with `mooseng node join`")]
+    #[error("token: admits a host; use it with `mooseng host join`")]
     TokenForHost,
     #[error("token: admits a mount; use it with `mooseng mount`")]
     TokenForMount,
-    #[error("token: admits neither a host nor a mount; use it with `mooseng credential fetch`")]
+    #[error("token: admits neither a host nor a mount; use it with `mooseng token redeem`")]
     TokenForPerson,
     #[error(
-        "token: is not for this host; one that has joined before needs its old name, and `mooseng node token --for NODE`"
+        "token: is not for this host; one that has joined before needs its old name, and `mooseng token create host --for HOST`"
     )]
     TokenForOtherHost,
-    #[error("name: another host has this name; choose one with --name, or use `mooseng node replace`")]
+    #[error("name: another host has this name; choose one with --name, or use `mooseng host replace`")]
     NameTaken,
-    #[error(
-        "name: is reserved for hosts and servers; choose another, or end a host with `mooseng node remove`"
-    )]
+    #[error("name: is reserved for hosts and servers; choose another, or end a host with `mooseng host rm`")]
     NameReserved,
     #[error("name: was revoked for good; choose another")]
     NameRevoked,
     #[error(
-        "grant: this broker may not admit that client; see --broker of `mooseng access grant`, and --may of \
-         `mooseng credential token`"
+        "grant: this broker may not admit that client; see --broker of `mooseng export create`, and --may of \
+         `mooseng token create`"
     )]
     NotBrokered,
-    #[error("host: is unknown; see `mooseng node ls`")]
+    #[error("host: is unknown; see `mooseng host ls`")]
     UnknownHost,
     #[error("host: is being removed, or was removed; it can join only as a new host, with empty directories")]
     HostGone,
-    #[error("host: another host has replaced it already; see `mooseng node ls`")]
+    #[error("host: another host has replaced it already; see `mooseng host ls`")]
     AlreadyReplaced,
-    #[error("host: is the last one with a metadata server; use `mooseng node replace`")]
+    #[error("host: is the last one with a metadata server; use `mooseng host replace`")]
     LastMetadataHost,
     #[error(
         "metadata: the cluster has its maximum of {METADATA_HOSTS_MAX} metadata servers; use an ordinary token, \
-         or `mooseng node replace`"
+         or `mooseng host replace`"
     )]
     TooManyMetadataHosts,
     #[error("disk: a retired disk had this name; choose another")]
@@ -159,7 +157,7 @@ pub enum HostRefusal {
     #[error("host: still has chunk servers")]
     HasChunkServers,
     #[error(
-        "a metadata host is still leaving, and would get the new keys; wait until `mooseng node ls` lacks it"
+        "a metadata host is still leaving, and would get the new keys; wait until `mooseng host ls` lacks it"
     )]
     StillLeaving,
     #[error("the cluster has reached its limit of {0}")]

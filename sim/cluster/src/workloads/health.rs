@@ -52,7 +52,7 @@ impl Workload for HealthReport {
     }
 }
 
-/// Makes the calls of `mooseng status` and `mooseng file ls --unreadable`.
+/// Makes the calls of `mooseng status` and `mooseng file find --unreadable`.
 async fn ask(env: Env, leader: u32) -> Option<DataLoss> {
     let config = ChannelConfig { versions: versions(WIRE_VERSION), ..ChannelConfig::default() };
     let admin = AdminClient::new(Channel::new(&env.acting_as(operator()), address(leader), config));

@@ -1,4 +1,4 @@
-//! The check of what `status` and `node ok-to-stop` promise. The model tries every combination of failures on every
+//! The check of what `status` and `host ok-to-stop` promise. The model tries every combination of failures on every
 //! slice of every group, first with all chunk servers and then without some.
 
 use super::{Selected, Workload};

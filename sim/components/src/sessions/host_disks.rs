@@ -111,7 +111,7 @@ impl<'a> HostTrial<'a> {
         Ok(trial)
     }
 
-    /// Does what `node add-disk` does.
+    /// Does what `disk add` does.
     fn add_disk(&mut self, index: usize) -> Checked {
         let (node, bay) = self.bays[index].clone();
         let identity = Identity { cluster: CLUSTER, server: ServerId(DISKS[index]) };

@@ -332,7 +332,7 @@ impl<'a> World<'a> {
 
     fn speak(&mut self) -> Checked {
         let (node, env) = self.greedy_host();
-        let lost_and_found = vec!["/; run `mooseng key destroy default --erase`".to_owned()];
+        let lost_and_found = vec!["/; run `mooseng security key destroy default --erase`".to_owned()];
         let client = Some(ClientInfo { lost_and_found, is_stalled: true, ..ClientInfo::default() });
         let request =
             OpenSessionRequest { nonce: vec![7; 16].into(), client, ..OpenSessionRequest::default() };

@@ -133,5 +133,5 @@ fn check_fit(server: ServerId, candidate: Option<&Candidate>) -> Result<(), Stat
         Some(Candidate { is_down: true, .. }) => "does not answer",
         Some(_) => return Ok(()),
     };
-    Err(Status::invalid(format!("on: server {} {why}; choose one from `mooseng group ls`", server.0)))
+    Err(Status::invalid(format!("on: server {} {why}; choose one from `mooseng cluster group ls`", server.0)))
 }

@@ -1,4 +1,4 @@
-//! The processes of one host: `node join`, its metadata server and its chunk server, each with its renewals.
+//! The processes of one host: `host join`, its metadata server and its chunk server, each with its renewals.
 
 use super::Shared;
 use super::model::{CLOCK_ERROR_MAX, Model, NOWHERE};

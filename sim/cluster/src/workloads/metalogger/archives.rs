@@ -65,7 +65,7 @@ impl Loggers {
         Ok(())
     }
 
-    /// The copies that `restore --latest` regroups.
+    /// The copies that `cluster restore --latest` regroups.
     pub(crate) fn latest(&self, run: &mut ClusterRun<'_>, logger: &Logger) -> Result<Vec<GroupCopy>, String> {
         whole(self.read(run, logger, |env| async move { restore::latest(&env, None).await })?)
     }

@@ -1,5 +1,5 @@
 //! The oracle `audit`: each call of an operator and each denied call has one line, or lies in a counted loss. No fault
-//! makes `audit verify` fail.
+//! makes `security audit verify` fail.
 
 use super::{Logger, Loggers};
 use crate::ClusterRun;
@@ -141,7 +141,7 @@ impl Audit {
         }
         let task =
             verify_chain(run.sim.env(self.loggers.watcher), self.loggers.clone(), logger.address.clone());
-        run.run_task(self.loggers.watcher, 30 * CALL_MAX, task).ok_or("`audit verify` hangs")?
+        run.run_task(self.loggers.watcher, 30 * CALL_MAX, task).ok_or("`security audit verify` hangs")?
     }
 }
 
@@ -196,7 +196,7 @@ async fn verify_chain(env: Env, loggers: Arc<Loggers>, address: Address) -> Resu
     marks.retain(|mark| Some(mark.feed) == feed);
     let verdict = verify(&env, &client, marks, None, CALL_MAX).await.map_err(|error| error.to_string())?;
     match verdict.problems.first() {
-        Some(problem) => Err(format!("`audit verify` fails: {problem}")),
+        Some(problem) => Err(format!("`security audit verify` fails: {problem}")),
         None => verdict.proven_until.map(drop).ok_or("the root group has no hash of the events".to_owned()),
     }
 }

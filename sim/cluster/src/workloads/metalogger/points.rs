@@ -29,7 +29,7 @@ impl Loggers {
         let mut route = LeaderRoute::new(env, self.servers.clone(), self.channel, CALL_MAX);
         let set = route
             .call(|channel, end| async move { AdminClient::new(channel).set_setting(request, end).await });
-        set.await.map(drop).map_err(|error| format!("`set points.keep {keep}` fails: {error}"))
+        set.await.map(drop).map_err(|error| format!("`config set points.keep {keep}` fails: {error}"))
     }
 
     /// Releases all points, so that the checks at rest can demand their space back.
@@ -39,7 +39,7 @@ impl Loggers {
             let env = run.sim.env(self.watcher);
             let set = run
                 .run_task(self.watcher, 2 * CALL_MAX, async move { loggers.set_points(&env, "off").await });
-            set.ok_or("`set points.keep off` hangs")?
+            set.ok_or("`config set points.keep off` hangs")?
         });
         // The workload `backup` judges the held slices itself.
         let is_alone = !run.plan.workloads.backups && run.record.has_one_history();
@@ -136,7 +136,7 @@ impl Loggers {
         Ok(self.read(run, logger, |env| async move { restore::list(&env).await })?.points)
     }
 
-    /// The copies that `restore --at` regroups, and the time within which they were one instant.
+    /// The copies that `cluster restore --at` regroups, and the time within which they were one instant.
     pub(crate) fn at(
         &self,
         run: &mut ClusterRun<'_>,
