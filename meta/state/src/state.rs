@@ -3,15 +3,13 @@
 use crate::delegations::AppliedChange;
 use crate::namespace::entry;
 use crate::slots::disposal::Disposal;
-use crate::store::by_slot::Partition;
 use crate::store::digest::Digest;
 use crate::store::edits::{RecordEdit, RecordEdits};
 use crate::store::subject::{SlotSubject, Subject, assert_distinct};
 use crate::store::subjects::subjects;
 use crate::store::summary::Summary;
 use crate::{
-    AnswerKey, EntryKey, EntryLookup, Inode, Reader, Shortage, SlotSet, StateConfig, StateRecord, Table,
-    TableVisitor, fields,
+    AnswerKey, EntryKey, EntryLookup, Inode, Reader, Shortage, SlotSet, StateConfig, TableVisitor, fields,
 };
 use crate::{
     Backups, Chains, Data, Delegations, Disks, Exports, Hosts, Keys, LastMoves, Layout, Locks, Moves,

@@ -5,7 +5,7 @@ use super::{
     FORMAT, HEADER_BYTES, MAGIC, PREAMBLE, RECORD_BYTES_MAX, STAGED, TRAILER, header, supported_level,
 };
 use crate::store::edits::RecordEdit;
-use crate::{Field, Reader, Scalars, State, StateConfig, StateRecord};
+use crate::{Field, Reader, Scalars, State, StateConfig};
 use bytes::Bytes;
 use mooseng_core::level::Level;
 use std::sync::Arc;

@@ -95,20 +95,20 @@ fn a_transcript_is_pinned() {
 }
 
 const PINNED: &str = "
-2 197f4964 d2@0.1317 mode 755 links 2 size 0 owner 1.2 times 20 20 20 version 1
-3 01f4f96b f3@0.1317 mode 644 links 1 size 0 owner 1.2 times 30 30 30 version 1
-4 eb69bbf3 Err(Exists)
-5 971af512 f3@0.1317 mode 644 links 2 size 0 owner 1.2 times 30 30 50 version 2
-6 09c7a0aa f3@0.1317 mode 644 links 2 size 5 owner 9.2 times 30 60 60 version 3
-7 5a9f83ef Err(Exists)
-8 118e8b2b Ok(Done)
-9 6d3feb32 Err(NotFound)
-10 5ba05674 Err(NotEmpty)
-11 1e74b579 Ok(Done)
-12 6ac262b3 Ok(Done)
-13 00ece89e Ok(Done)
-14 82725094 Err(Stale)
-15 9a19d73a Replica { replica: r1000 }
-16 939350e6 Done
-17 c040ec58 Done
+2 f1d650d3 d2@0.1317 mode 755 links 2 size 0 owner 1.2 times 20 20 20 version 1
+3 86e56128 f3@0.1317 mode 644 links 1 size 0 owner 1.2 times 30 30 30 version 1
+4 283b9101 Err(Exists)
+5 ef332911 f3@0.1317 mode 644 links 2 size 0 owner 1.2 times 30 30 50 version 2
+6 d9543466 f3@0.1317 mode 644 links 2 size 5 owner 9.2 times 30 60 60 version 3
+7 2cbd1cfb Err(Exists)
+8 bdd23e97 Ok(Done)
+9 fd692d40 Err(NotFound)
+10 91297422 Err(NotEmpty)
+11 3088845a Ok(Done)
+12 28e2a342 Ok(Done)
+13 7a403edf Ok(Done)
+14 4b39c210 Err(Stale)
+15 b707658c Replica { replica: r1000 }
+16 39124281 Done
+17 30e7620f Done
 ";
