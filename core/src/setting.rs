@@ -104,10 +104,10 @@ impl Setting {
                 Err(format!("{name}: {value} is out of range; use {min} to {BACKUPS_HELD_MAX}"))
             }
             Self::WorkersLabel if Label::from_raw(value).is_none() => {
-                Err(format!("{name}: {value} stands for no label; use `mooseng config ls {name} LABEL`"))
+                Err(format!("{name}: {value} stands for no label; use `mooseng config set {name} LABEL`"))
             }
             Self::PointsKeep if PointSchedule::from_raw(value).is_none() => Err(format!(
-                "{name}: {value} stands for no schedule; use `mooseng config ls {name} 10m=6,1h=24`"
+                "{name}: {value} stands for no schedule; use `mooseng config set {name} 10m=6,1h=24`"
             )),
             _ => Ok(()),
         }

@@ -1,5 +1,5 @@
 //! Messages on standard error. Write errors are ignored, because the reader may have exited, as in
-//! `mooseng up 2>&1 | head`.
+//! `mooseng up |& head`.
 
 use crate::{BootClock, LogEvent, LogFormat, LogLevel};
 use mooseng_core::env::Clock;

@@ -41,7 +41,7 @@ impl Token {
     }
 }
 
-/// The line that passes a token of any kind to `mooseng ARGUMENTS`, in which `-` stands for it.
+/// The line that passes a token of any kind to a command, in whose arguments `-` stands for it.
 ///
 /// Other users can read the arguments of a process. The shell runs `echo` itself, so no process has the token there.
 pub fn command_with_token(token: impl fmt::Display, arguments: &str) -> String {

@@ -81,7 +81,7 @@ fn up_does_not_replace_the_selected_credential(
             assert!(code == Some(*exit_code) && text.contains(reason), "{command:?}: {code:?}, {text}");
         }
     };
-    let settings = format!("[client]\nservers = '{servers}'\n[mount]\nmeta = '{servers}'\n");
+    let settings = format!("[client]\nmetadata = '{servers}'\n[mount]\nmetadata = '{servers}'\n");
     std::fs::write(path("host.toml"), settings).expect("write");
     expect(".pem: does not exist; ");
     let foreign = load(foreign).expect("load");

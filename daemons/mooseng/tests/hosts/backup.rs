@@ -158,7 +158,7 @@ fn back_up_and_restore(before: &[&str], after: &[&str]) {
 
 #[test]
 fn a_mistyped_subcommand_takes_no_backup() {
-    for word in ["release", "lst"] {
+    for word in ["relase", "lst"] {
         let output = run(&["backup", word, "--metadata", "127.0.0.1:1"]);
         assert_eq!(output.status.code(), Some(2));
         assert!(

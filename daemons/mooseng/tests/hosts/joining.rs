@@ -442,6 +442,7 @@ fn old_certificates_are_renewed_without_a_restart() {
     let [data, key, host] =
         [data, node.file("master.key"), node.file("host.pem")].map(|path| path.display().to_string());
     node.spawn(&[
+        "server",
         "meta",
         "--server",
         "1",

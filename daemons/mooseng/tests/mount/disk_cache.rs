@@ -29,7 +29,7 @@ fn a_disk_cache_outlives_its_mount_and_never_fails_a_read() {
     let mount = start();
     compare(&mount);
     let refusal = mounted.shell(&format!(
-        "chmod 600 tree/file; ! setpriv --reuid=65534 {} cache drop {}/tree 2>&1",
+        "chmod 600 tree/file; ! setpriv --reuid=65534 {} file cache drop {}/tree 2>&1",
         binary::path(),
         mount.point.as_str()
     ));

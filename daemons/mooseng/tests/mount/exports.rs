@@ -342,7 +342,7 @@ fn status_names_a_file_with_false_parts() {
     wait_until("`status` names one", || status().contains("/box/"));
     mounted.cluster.run_ok(&["export", "rm", "laptop"]);
     mounted.shell("rm box/absent box/short; sync box");
-    mounted.cluster.run_ok(&["trash", "purge", "/box"]);
+    mounted.cluster.run_ok(&["trash", "purge", "/box", "--yes"]);
     wait_until("no slice lacks parts", || status().contains(" 0 unreadable") && listed().is_empty());
     drop(laptop);
     mounted.stop();

@@ -105,9 +105,9 @@ def views():
 
 
 def clones():
-    run("clone home/tree --snapshot two copy", refusal="no snapshot `two`")
-    run("clone home/tree shared", refusal="exists")
-    run("clone home/tree home/tree/up/copy", refusal="another user")
+    run("file clone home/tree --snapshot two copy", refusal="no snapshot `two`")
+    run("file clone home/tree shared", refusal="exists")
+    run("file clone home/tree home/tree/up/copy", refusal="another user")
     for stop in signal.SIGINT, signal.SIGKILL:
         process = start("clone home/tree --snapshot one shared/copy", ANNA)
         while process.poll() is None and not list(Path("shared").glob(".mooseng*")):
@@ -115,11 +115,11 @@ def clones():
         process.send_signal(stop)
         process.communicate()
     if not os.path.exists("shared/copy"):
-        run("clone home/tree --snapshot one shared/copy", ANNA)
+        run("file clone home/tree --snapshot one shared/copy", ANNA)
     # A user chooses no class, so `empty` gets that of its new parent.
     check_equal("shared/copy", ORIGINAL | {"empty": [*ORIGINAL["empty"][:4], ORIGINAL["."][4]]})
     assert os.stat("shared/copy/a").st_mtime_ns == os.stat(TREE / "a").st_mtime_ns
-    run("clone home/tree/large small/copy", refusal="quota")
+    run("file clone home/tree/large small/copy", refusal="quota")
     assert os.listdir("small") == []
 
 
@@ -176,7 +176,7 @@ def rollback():
     inodes = "cd home; stat -c %i kept left right renamed"
     kept = shell(inodes)
     shell("cd home; mv left x; mv right left; mv x right; mv renamed y; mkdir renamed; mv moved y; ln kept ..")
-    run("clone home/left --snapshot one left")
+    run("file clone home/left --snapshot one left")
     assert os.listdir("left") == ["inner"]
     shell("""cd home; cp -p edited time; echo new >edited; touch -r time edited; chattr +i time; cd tree
              rm -r a sparse; ln -s ../../shared a; mkdir -p sparse/d; setfacl -b many; chown 0 many""")
@@ -189,13 +189,13 @@ def rollback():
     bound = f"mount --bind left home/bound; ! {sys.argv[1]} snapshot rollback --yes home one --metadata {sys.argv[2]} 2>&1"
     assert "is mounted here" in shell(f"unshare --mount sh -ec '{bound}'") and os.listdir("left") == ["inner"]
     os.rmdir("home/bound")
-    run(f"clone home/time --snapshot {saved} flagged")
+    run(f"file clone home/time --snapshot {saved} flagged")
     fails(errno.EPERM, os.unlink, "flagged")
     operate(f"snapshot rm --yes /home {saved}")
     fails(errno.ENOENT, os.stat, SNAPSHOT.with_name(saved) / "edited")
     expected = image("home")
     shutil.rmtree("home")
-    run("clone home --snapshot one again")
+    run("file clone home --snapshot one again")
     check_equal("again", expected)
 
 

@@ -162,7 +162,7 @@ def loop_devices(process):
 
 def fstab_lines_are_mounted_once():
     for source in ("mooseng:/", f"mooseng:/{case.__name__}"):
-        Path("/etc/fstab").write_text(f"{source} /mnt/here mooseng server meta={SERVERS},syncfs,nodev,log-file={LOG} 0 0\n")
+        Path("/etc/fstab").write_text(f"{source} /mnt/here mooseng metadata={SERVERS},syncfs,nodev,log-file={LOG} 0 0\n")
         shell("mount -a; mount -a; : >/etc/fstab; mount -o remount,ro here")
         shown = shell("findmnt -rno SOURCE,FSTYPE,VFS-OPTIONS here")
         assert shown == f"{source.rstrip('/')} fuseblk.mooseng ro,nodev,relatime", shown

@@ -2,7 +2,7 @@
 //! of `mooseng mount`, and has the exit codes of mount(8).
 //!
 //! mount(8) runs it as `mount.mooseng` or `mount.fuse.mooseng`. Without the latter, mount.fuse3(8) runs
-//! `mooseng SOURCE MOUNTPOINT -o OPTIONS`.
+//! the program with `SOURCE MOUNTPOINT -o OPTIONS`.
 
 mod manual;
 mod options;

@@ -137,7 +137,8 @@ metadata       2 of 3 voters available, server 1 leads; 0 more may fail
 chunk servers  2 of 3 alive, 3.0 TiB of 4.0 TiB free
                servers 102, 103 share a disk
                warning: server 101 at 10.0.0.101:9421 has been silent for 12 s;
-                 start it with `mooseng server chunk`, or read its log if it runs
+                 start it with `mooseng server chunk`, or read its log if it
+                 runs
 data           90 slices under-replicated, 90 at risk, 1 unreadable
                348.0 MiB in 183 slices, 92.0 MiB reclaimable
                error: 1 slice cannot be read until silent servers return;

@@ -68,7 +68,8 @@ fn problem(program: &mut Command, words: &[String]) -> Option<String> {
     );
     let line = super::one_line(&error.to_string());
     // The program fills this word in.
-    (is_wrong && !line.contains("'{")).then_some(line)
+    let is_placeholder = ["'{", "'--{", "'--("].iter().any(|start| line.contains(start));
+    (is_wrong && !is_placeholder).then_some(line)
 }
 
 #[test]

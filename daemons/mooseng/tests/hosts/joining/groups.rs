@@ -61,7 +61,7 @@ fn groups_spread_over_five_hosts_and_leave_one_that_is_removed() {
     };
     wait_for("the groups use all hosts", || list(&nodes[0]), |groups| servers(groups) == 5);
     assert_eq!(
-        nodes[0].run(&["cluster", "group", "place", "2", "--on", "3,4,5"]),
+        nodes[0].run(&["cluster", "group", "place", "2", "--to", "3,4,5"]),
         "group 2 runs on servers 3, 4, 5\n"
     );
     nodes[0].run(&["debug", "ns", "mkdir", "/work"]);

@@ -8,6 +8,7 @@ use crate::support::wait_for;
 use serde_json::{Value, json};
 use std::fs;
 use std::io::Write;
+use std::process::Output;
 use std::process::{Command, Output, Stdio};
 
 fn words(line: &str) -> Vec<&str> {
@@ -82,7 +83,9 @@ fn health_and_maintenance_count_hosts_and_voters() {
     assert_eq!(first.run(&words("file find --at-risk")), "/wide\n");
     first.refuses("host ok-to-stop node2", "data in ec=5+1 would become unreadable");
     first.refuses("host maintenance node2 1h", "data in ec=5+1 would become unreadable");
-    first.run_when_safe(&words("disk ok-to-stop 102"));
+    let has_warned =
+        |output: &Output| output.status.code() == Some(1) && output.stdout.starts_with(b"102 may stop");
+    wait_for("102 may stop, with a warning", || first.output(&words("disk ok-to-stop 102")), has_warned);
 
     first.run(&words("class set -r / ec=4+2"));
     // The two servers of each host share a disk.
