@@ -60,8 +60,9 @@ class Command:
         return [json.loads(line) for line in self(*arguments, **flags, json=True).splitlines()]
 
     def ask(self, *arguments, **flags):
-        """The JSON, whatever the exit code. None if the command printed nothing."""
-        return json.loads(self.attempt(*arguments, **flags, json=True).stdout or "null")
+        """The reply, whatever the exit code. None after an error."""
+        reply = json.loads(self.attempt(*arguments, **flags, json=True).stdout or "null")
+        return None if reply is None or "error" in reply else reply
 
     def check_refused(self, mention, *arguments, **flags):
         """The command must fail with one line."""
@@ -212,6 +213,7 @@ class Commands:
     token_create_console = Command("token create console")
     token_create_host = Command("token create host")
     token_redeem = Command("token redeem")
+    token_rm = Command("token rm")
     trash_ls = Command("trash ls")
     trash_purge = Command("trash purge")
     trash_restore = Command("trash restore")

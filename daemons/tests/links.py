@@ -106,7 +106,7 @@ class LinkedCluster(Cluster):
         return int(re.search(r"(\d+) slices? under-replicated", self.status())[1])
 
     def sessions(self):
-        return {session["session"] for session in self.session_ls.json()}
+        return {session["session"] for session in self.session_ls.json()["sessions"]}
 
     def use_bucket(self, endpoint):
         """Lets all new data move to a bucket after a second."""

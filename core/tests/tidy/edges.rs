@@ -53,7 +53,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("daemons/machine", &["net", "storage"]),
     ("daemons/fs", &["daemons/machine", "client/fs"]),
     ("daemons/fuse", &["daemons/fs"]),
-    ("daemons/admin", &["daemons/machine", "meta/state", "client/fs"]),
+    ("daemons/admin", &["daemons/fs", "meta/state", "client/gateway"]),
     ("daemons/api", &["daemons/machine"]),
     ("benches/suite", &["daemons/machine"]),
     ("daemons/console", &["daemons/admin", "daemons/api", "daemons/fs", "benches/suite"]),

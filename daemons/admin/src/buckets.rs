@@ -5,10 +5,11 @@
 use crate::classes::definitions;
 use crate::stop::numbered;
 use crate::verdict::{Level, Topic};
-use crate::words::{count, human_size};
+use crate::words::{count, human_size, present};
 use mooseng_net::proto::admin::LeaderReport;
 use mooseng_net::proto::buckets::{BucketAccess, BucketHealth, BucketServerHealth, BucketState};
-use serde_json::{Value, json};
+use serde::Serialize;
+use utoipa::ToSchema;
 
 /// The buckets that have data or a live server.
 pub fn shown(report: &LeaderReport) -> impl Iterator<Item = &BucketHealth> {
@@ -113,29 +114,48 @@ pub(crate) fn stop_obstacles(report: &LeaderReport, stopping: &[u64], away: &[u6
     cut_off.map(|bucket| format!("no chunk server would serve the bucket {}", name(bucket))).collect()
 }
 
-pub fn to_json(report: &LeaderReport) -> Vec<Value> {
+#[derive(Clone, Serialize, ToSchema)]
+pub struct BucketUse {
+    bucket: u64,
+    label: String,
+    url: String,
+    objects: Option<u64>,
+    bytes: Option<u64>,
+    damaged: u64,
+    servers: Vec<BucketServer>,
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct BucketServer {
+    server: u64,
+    address: String,
+    state: &'static str,
+    error: Option<String>,
+    requests: u64,
+    errors: u64,
+}
+
+pub fn list(report: &LeaderReport) -> Vec<BucketUse> {
     let total = |value: u64| report.silent_groups.is_empty().then_some(value);
     let server = |server: &BucketServerHealth| {
         let BucketAccess { error, requests, errors, .. } = server.access.clone().unwrap_or_default();
-        json!({
-            "server": server.server,
-            "address": server.address,
-            "state": server.state().name(),
-            "error": (!error.is_empty()).then_some(error),
-            "requests": requests,
-            "errors": errors,
-        })
+        BucketServer {
+            server: server.server,
+            address: server.address.clone(),
+            state: server.state().name(),
+            error: present(&error),
+            requests,
+            errors,
+        }
     };
-    let bucket = |bucket: &BucketHealth| {
-        json!({
-            "bucket": bucket.bucket,
-            "label": bucket.label,
-            "url": bucket.url,
-            "objects": total(bucket.objects),
-            "bytes": total(bucket.bytes),
-            "damaged": bucket.damaged,
-            "servers": Value::from_iter(bucket.servers.iter().map(server)),
-        })
+    let bucket = |bucket: &BucketHealth| BucketUse {
+        bucket: bucket.bucket,
+        label: bucket.label.clone(),
+        url: bucket.url.clone(),
+        objects: total(bucket.objects),
+        bytes: total(bucket.bytes),
+        damaged: bucket.damaged,
+        servers: bucket.servers.iter().map(server).collect(),
     };
     shown(report).map(bucket).collect()
 }

@@ -1,10 +1,11 @@
 //! Describes a rotation of the CA.
 
-use crate::words::escaped;
+use crate::words::{escaped, present};
 use mooseng_meta_state::hosts::RotationStage;
 use mooseng_net::hosts::to_hex;
 use mooseng_net::proto::hosts::RotationStatusReply;
-use serde_json::{Value, json};
+use serde::Serialize;
+use utoipa::ToSchema;
 
 pub fn step(status: &RotationStatusReply) -> String {
     let step = match RotationStage::after(status.steps) {
@@ -30,17 +31,37 @@ pub fn step_number(status: &RotationStatusReply) -> u64 {
     status.steps % RotationStage::ALL.len() as u64
 }
 
-pub fn to_json(status: &RotationStatusReply) -> Value {
-    let awaited = status.awaited.iter().map(|member| {
-        let host = (!member.host.is_empty()).then_some(&member.host);
-        json!({ "principal": member.principal, "host": host, "reason": member.reason })
-    });
-    json!({
-        "fingerprint": to_hex(&status.fingerprint),
-        "step": step_number(status),
-        "forced": status.forced,
-        "stuck": status.stuck,
-        "awaited": awaited.collect::<Vec<_>>(),
-        "awaited_count": status.awaited_count,
-    })
+#[derive(Clone, Serialize, ToSchema)]
+pub struct Rotation {
+    fingerprint: String,
+    step: u64,
+    forced: bool,
+    stuck: bool,
+    awaited: Vec<AwaitedMember>,
+    awaited_count: u64,
+}
+
+impl Rotation {
+    pub fn of(status: &RotationStatusReply) -> Self {
+        let awaited = status.awaited.iter().map(|member| AwaitedMember {
+            principal: member.principal.clone(),
+            host: present(&member.host),
+            reason: member.reason.clone(),
+        });
+        Self {
+            fingerprint: to_hex(&status.fingerprint),
+            step: step_number(status) as u64,
+            forced: status.forced,
+            stuck: status.stuck,
+            awaited: awaited.collect(),
+            awaited_count: status.awaited_count,
+        }
+    }
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct AwaitedMember {
+    principal: String,
+    host: Option<String>,
+    reason: String,
 }

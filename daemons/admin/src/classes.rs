@@ -6,8 +6,9 @@ use crate::words::{count, human_size, long_duration};
 use mooseng_core::class::{ClassDefinition, Classes, FileClass, SliceFormat, Stage};
 use mooseng_net::classes::take_classes;
 use mooseng_net::proto::admin::LeaderReport;
-use serde_json::{Value, json};
+use serde::Serialize;
 use std::collections::BTreeMap;
+use utoipa::ToSchema;
 
 pub use mooseng_meta_state::check_file_class;
 
@@ -54,24 +55,6 @@ impl ClassSummary {
     pub fn key(&self) -> Option<String> {
         self.definition.as_ref()?.key.as_ref().map(ToString::to_string)
     }
-
-    pub fn to_json(&self) -> Value {
-        let stages = self.stages.iter().map(|summary| {
-            json!({
-                "stage": summary.stage.map(|stage| stage.to_string()),
-                "bytes": summary.bytes,
-                "stored_bytes": summary.stored_bytes,
-                "due_bytes": summary.due_bytes,
-            })
-        });
-        json!({
-            "name": self.name,
-            "since": self.since(),
-            "key": self.key(),
-            "stages": Value::from_iter(stages),
-            "misplaced_bytes": self.misplaced_bytes,
-        })
-    }
 }
 
 pub fn definitions(report: &LeaderReport) -> Classes {
@@ -105,10 +88,6 @@ pub fn summaries(report: &LeaderReport) -> Vec<ClassSummary> {
 /// `None` while the sums lack the share of a group.
 pub fn complete_summaries(report: &LeaderReport) -> Option<Vec<ClassSummary>> {
     report.silent_groups.is_empty().then(|| summaries(report))
-}
-
-pub(crate) fn to_json(report: &LeaderReport) -> Option<Value> {
-    Some(Value::from_iter(complete_summaries(report)?.iter().map(ClassSummary::to_json)))
 }
 
 /// Such as `3.1x`.
@@ -183,6 +162,46 @@ pub fn warnings(report: &LeaderReport) -> Vec<(Level, String)> {
         lines.push((Level::Warning, line));
     }
     lines
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct Class {
+    name: String,
+    /// `write` or `read`. Null for a class without a definition, such as `copies=2`.
+    age_from: Option<String>,
+    key: Option<String>,
+    stages: Vec<ClassStage>,
+    /// The size of the parts outside their pool.
+    misplaced_bytes: u64,
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct ClassStage {
+    /// Null if only an earlier definition had it.
+    stage: Option<String>,
+    /// Before compression, and without redundancy.
+    bytes: u64,
+    /// After compression.
+    stored_bytes: u64,
+    /// Those of `bytes` that wait for a rewrite.
+    due_bytes: u64,
+}
+
+pub fn list(summaries: Vec<ClassSummary>) -> Vec<Class> {
+    let stage = |StageSummary { stage, bytes, stored_bytes, due_bytes }| ClassStage {
+        stage: stage.map(|stage| stage.to_string()),
+        bytes,
+        stored_bytes,
+        due_bytes,
+    };
+    let class = |summary: ClassSummary| Class {
+        age_from: summary.since(),
+        key: summary.key(),
+        name: summary.name,
+        stages: summary.stages.into_iter().map(stage).collect(),
+        misplaced_bytes: summary.misplaced_bytes,
+    };
+    summaries.into_iter().map(class).collect()
 }
 
 #[cfg(test)]

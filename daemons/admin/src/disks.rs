@@ -1,6 +1,8 @@
 //! Describes the kind, the labels and the condition of a disk in the leader's report.
 
+use mooseng_core::calendar::utc;
 use mooseng_core::label::{DiskKind, Labels};
+use mooseng_core::time::WallTime;
 use mooseng_net::proto::admin::ChunkServerHealth;
 use mooseng_net::proto::cluster::DiskState;
 
@@ -45,4 +47,9 @@ pub fn scrub_ended_seconds(disk: &ChunkServerHealth) -> Option<u64> {
 pub fn unscrubbed_since_seconds(disk: &ChunkServerHealth) -> Option<u64> {
     let began = disk.condition.as_ref()?.scrub_began_seconds;
     scrub_ended_seconds(disk).or((began > 0).then_some(began))
+}
+
+pub fn scrub_ended(disk: &ChunkServerHealth) -> Option<String> {
+    scrub_ended_seconds(disk)
+        .map(|seconds| utc(WallTime(seconds.cast_signed().saturating_mul(1_000_000_000))))
 }

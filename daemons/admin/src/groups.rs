@@ -4,15 +4,19 @@ use crate::survey::Survey;
 use mooseng_core::id::GroupId;
 use mooseng_net::proto::cluster::{ClusterGroup, GroupStatus, StatusReply};
 use mooseng_net::proto::raft::ReplicaState;
-use serde_json::{Value, json};
+use serde::Serialize;
+use utoipa::ToSchema;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
 pub enum GroupState {
     Healthy,
     /// It has a leader, but a voter does not follow it.
     Degraded,
     /// A majority of its voters runs, but has elected no leader.
+    #[serde(rename = "no leader")]
     NoLeader,
+    #[serde(rename = "no quorum")]
     NoQuorum,
 }
 
@@ -27,6 +31,7 @@ impl GroupState {
     }
 }
 
+#[derive(Clone, Serialize, ToSchema)]
 pub struct GroupSummary {
     pub group: u64,
     pub state: GroupState,
@@ -36,18 +41,24 @@ pub struct GroupSummary {
     pub voters: Option<usize>,
     pub voters_available: usize,
     /// The servers of the voters that follow the leader, including its own.
+    #[serde(skip)]
     pub(crate) following: Vec<u64>,
     pub slots: u32,
     pub inodes: Option<u64>,
     /// The addresses of its replicas.
     pub servers: Vec<String>,
     /// The server of each replica that answers, and whether it votes.
+    #[serde(rename = "runs_on", serialize_with = "serialize_replicas")]
+    #[schema(value_type = Vec<RunningReplica>)]
     pub running: Vec<(u64, bool)>,
+    #[serde(rename = "pinned")]
     pub is_pinned: bool,
     /// It is being removed.
+    #[serde(rename = "leaving")]
     pub is_leaving: bool,
     /// The size of each replica.
     pub memory_bytes: u64,
+    #[serde(rename = "quiescent")]
     is_quiescent: bool,
 }
 
@@ -147,23 +158,17 @@ impl GroupSummary {
     pub(crate) fn quorum(&self) -> usize {
         self.voters.unwrap_or(0) / 2 + 1
     }
+}
 
-    pub fn to_json(&self) -> Value {
-        let runs_on = self.running.iter().map(|(server, votes)| json!({ "server": server, "voter": votes }));
-        json!({
-            "group": self.group,
-            "state": self.state.name(),
-            "leader": self.leader,
-            "voters": self.voters,
-            "voters_available": self.voters_available,
-            "slots": self.slots,
-            "inodes": self.inodes,
-            "runs_on": Value::from_iter(runs_on),
-            "servers": self.servers,
-            "pinned": self.is_pinned,
-            "leaving": self.is_leaving,
-            "memory_bytes": self.memory_bytes,
-            "quiescent": self.is_quiescent,
-        })
-    }
+#[derive(Clone, Serialize, ToSchema)]
+pub struct RunningReplica {
+    server: u64,
+    voter: bool,
+}
+
+fn serialize_replicas<S: serde::Serializer>(
+    running: &[(u64, bool)],
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(running.iter().map(|&(server, voter)| RunningReplica { server, voter }))
 }

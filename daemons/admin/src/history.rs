@@ -2,7 +2,8 @@
 
 use crate::words::{count, human_duration, human_size};
 use mooseng_net::proto::admin::{HistoryReport, LeaderReport};
-use serde_json::{Value, json};
+use serde::Serialize;
+use utoipa::ToSchema;
 
 /// An early purge is a warning for this long, so the warning ends soon after the shortage.
 const PURGE_WARNING_MS: u64 = 60_000;
@@ -87,20 +88,40 @@ pub fn warnings(report: &LeaderReport) -> Vec<HistoryWarning> {
     warnings
 }
 
-pub(crate) fn trash_json(history: HistoryReport) -> Value {
-    json!({
-        "files": history.trash_files,
-        "bytes": history.trash_bytes,
-        "early_purge_age_ms": history.early_purge_age_ms,
-    })
+#[derive(Clone, Serialize, ToSchema)]
+pub struct TrashTotals {
+    files: u64,
+    bytes: u64,
+    early_purge_age_ms: Option<u64>,
 }
 
-pub(crate) fn snapshots_json(history: HistoryReport) -> Value {
-    json!({
-        "count": history.snapshots,
-        "bytes": history.snapshot_bytes,
-        "schedules": history.schedules,
-        "schedules_missed": history.schedules_missed,
-        "sweep_lag_ms": history.sweep_lag_ms,
-    })
+impl TrashTotals {
+    pub fn of(history: HistoryReport) -> Self {
+        Self {
+            files: history.trash_files,
+            bytes: history.trash_bytes,
+            early_purge_age_ms: history.early_purge_age_ms,
+        }
+    }
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct SnapshotTotals {
+    count: u64,
+    bytes: u64,
+    schedules: u64,
+    schedules_missed: u64,
+    sweep_lag_ms: u64,
+}
+
+impl SnapshotTotals {
+    pub fn of(history: HistoryReport) -> Self {
+        Self {
+            count: history.snapshots,
+            bytes: history.snapshot_bytes,
+            schedules: history.schedules,
+            schedules_missed: history.schedules_missed,
+            sweep_lag_ms: history.sweep_lag_ms,
+        }
+    }
 }

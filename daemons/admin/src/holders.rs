@@ -9,7 +9,8 @@ pub use mooseng_net::proto::admin::list_holdings_request::Subject;
 use mooseng_net::proto::admin::{AdminClient, Holding, HoldingKind, ListHoldingsReply, ListHoldingsRequest};
 use mooseng_net::proto::namespace::{FileLock, LockKind};
 use mooseng_net::rpc::Code;
-use serde_json::{Value, json};
+use serde::Serialize;
+use utoipa::ToSchema;
 
 pub struct Holders {
     holdings: Vec<Holding>,
@@ -77,31 +78,26 @@ impl Holders {
         lines
     }
 
-    pub fn to_json(&self) -> Value {
-        let holdings = self.holdings.iter().map(|holding| {
-            let lock = holding.lock.as_ref().map(|lock| {
-                json!({
-                    "call": lock_call(lock),
-                    "exclusive": lock.exclusive,
-                    "first": lock.first,
-                    "last": last_byte(lock),
-                    "process": lock.pid,
-                })
-            });
-            json!({
-                "session": holding.session,
-                "region": holding.region,
-                "client": client(holding),
-                "kind": holding.kind().as_str_name().trim_start_matches("HOLDING_KIND_").to_lowercase(),
-                "state": state(holding),
-                "recalled": holding.recalled,
-                "lock": lock,
-                "inode": holding.inode.to_string(),
-                "path": self.path(holding).map(path_text),
-                "removed": self.is_removed(holding),
-            })
+    pub fn reply(&self) -> Holdings {
+        let holdings = self.holdings.iter().map(|holding| ListedHolding {
+            session: holding.session.to_string(),
+            region: holding.region,
+            client: client(holding),
+            kind: holding.kind().as_str_name().trim_start_matches("HOLDING_KIND_").to_lowercase(),
+            state: state(holding),
+            recalled: holding.recalled,
+            lock: holding.lock.as_ref().map(|lock| HeldLock {
+                call: lock_call(lock),
+                exclusive: lock.exclusive,
+                first: lock.first,
+                last: last_byte(lock),
+                process: lock.pid,
+            }),
+            inode: holding.inode.to_string(),
+            path: self.path(holding).map(path_text),
+            removed: self.is_removed(holding),
         });
-        json!({ "holdings": Value::from_iter(holdings), "warnings": self.warnings })
+        Holdings { holdings: holdings.collect(), warnings: self.warnings.clone() }
     }
 }
 
@@ -148,4 +144,33 @@ fn describe_lock(lock: &FileLock) -> String {
     };
     let process = if lock.pid == 0 { String::new() } else { format!(" (process {})", lock.pid) };
     format!("{mode} {} lock{range}{process}", lock_call(lock))
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct Holdings {
+    holdings: Vec<ListedHolding>,
+    warnings: Vec<String>,
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct ListedHolding {
+    session: String,
+    region: Option<u32>,
+    client: Option<String>,
+    kind: String,
+    state: String,
+    recalled: bool,
+    lock: Option<HeldLock>,
+    inode: String,
+    path: Option<String>,
+    removed: bool,
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct HeldLock {
+    call: &'static str,
+    exclusive: bool,
+    first: u64,
+    last: Option<u64>,
+    process: u32,
 }

@@ -7,7 +7,8 @@ use mooseng_core::extent::SliceInfo;
 use mooseng_core::key::SliceSecret;
 use mooseng_core::time::WallTime;
 use mooseng_net::proto::keys::{KeyReport, KeyUse, KeyVersionStatus};
-use serde_json::{Value, json};
+use serde::Serialize;
+use utoipa::ToSchema;
 
 /// Is the key of a slice in a map destroyed? The leader unwraps all others.
 pub fn is_erased(slice: &SliceInfo) -> bool {
@@ -22,28 +23,6 @@ pub fn state_name(status: &KeyVersionStatus) -> &'static str {
         Some(_) if status.replaced => "rewriting",
         Some(_) => "earlier",
     }
-}
-
-/// The amounts are null while they lack the share of a group.
-pub fn to_json(report: &KeyReport) -> Value {
-    let amounts = |used: Option<KeyUse>| {
-        let KeyUse { slices, bytes, held_slices } = used.unwrap_or_default();
-        report.complete.then(|| json!({ "slices": slices, "bytes": bytes, "held_slices": held_slices }))
-    };
-    let versions = report.versions.iter().map(|status| {
-        json!({
-            "key": status.name,
-            "version": status.version,
-            "created": utc(WallTime(status.created)),
-            "state": state_name(status),
-            "used": amounts(status.used),
-        })
-    });
-    json!({
-        "versions": Value::from_iter(versions),
-        "without_key": amounts(report.without_key),
-        "erased": amounts(report.erased),
-    })
 }
 
 pub(crate) fn facts(report: &KeyReport) -> Vec<String> {
@@ -84,4 +63,49 @@ pub(crate) fn locked_servers(survey: &Survey) -> impl Iterator<Item = (String, b
         );
         (locked > 0).then_some((line, leads))
     })
+}
+
+/// The amounts are null while a group is silent or a slot moves.
+#[derive(Clone, Serialize, ToSchema)]
+pub struct Keys {
+    versions: Vec<ListedKey>,
+    without_key: Option<KeyAmounts>,
+    erased: Option<KeyAmounts>,
+}
+
+impl Keys {
+    pub fn of(report: &KeyReport) -> Self {
+        let amounts = |used: Option<KeyUse>| {
+            let KeyUse { slices, bytes, held_slices } = used.unwrap_or_default();
+            report.complete.then_some(KeyAmounts { slices, bytes, held_slices })
+        };
+        let versions = report.versions.iter().map(|status| ListedKey {
+            key: status.name.clone(),
+            version: status.version,
+            created: utc(WallTime(status.created)),
+            state: state_name(status),
+            used: amounts(status.used),
+        });
+        Self {
+            versions: versions.collect(),
+            without_key: amounts(report.without_key),
+            erased: amounts(report.erased),
+        }
+    }
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct ListedKey {
+    key: String,
+    version: u32,
+    created: String,
+    state: &'static str,
+    used: Option<KeyAmounts>,
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct KeyAmounts {
+    slices: u64,
+    bytes: u64,
+    held_slices: u64,
 }

@@ -1,13 +1,14 @@
 //! What the metaloggers say about themselves, the restore points, and what is wrong with them. Pure.
 
-use crate::words::{count, human_duration, human_size};
+use crate::words::{count, human_duration, human_size, present};
 use mooseng_core::time::WallTime;
 use mooseng_machine::calendar::utc;
 use mooseng_net::proto::admin::LeaderReport;
 use mooseng_net::proto::metalogger::{
     MetaloggerProblem, MetaloggerProblemKind, MetaloggerReport, MetaloggerStatus, NamedCursorLag,
 };
-use serde_json::{Value, json};
+use serde::Serialize;
+use utoipa::ToSchema;
 
 const ANNOUNCEMENT_PAUSE_MS: u64 = 1_000;
 const SILENT_MS_MAX: u64 = 10_000;
@@ -260,14 +261,27 @@ fn overdue_point(report: &LeaderReport) -> Option<String> {
     }
 }
 
-pub fn to_json(report: &LeaderReport) -> Vec<Value> {
-    let time = |time: Option<i64>| time.map(|time| utc(WallTime(time)));
-    let problem = |problem: &MetaloggerProblem| {
-        let kind = problem.kind().as_str_name().trim_start_matches("METALOGGER_PROBLEM_KIND_");
-        json!({ "kind": kind.to_lowercase(), "detail": problem.detail })
-    };
-    let cursor = |cursor: &NamedCursorLag| json!({ "name": cursor.name, "lag_ms": cursor.lag_ms, "behind": is_hook_behind(cursor) });
-    let one = |status: &MetaloggerStatus| {
+#[derive(Clone, Serialize, ToSchema)]
+pub struct MetaloggerState {
+    name: String,
+    state: &'static str,
+    address: Option<String>,
+    silent_ms: u64,
+    lag_ms: Option<u64>,
+    feed_lag_ms: Option<u64>,
+    gaps: Option<u64>,
+    last_gap_time: Option<String>,
+    archive_start_time: Option<String>,
+    archive_bytes: Option<u64>,
+    event_bytes: Option<u64>,
+    problems: Vec<Problem>,
+    cursors: Vec<Cursor>,
+    warnings: Vec<&'static str>,
+}
+
+impl MetaloggerState {
+    pub fn of(report: &LeaderReport, status: &MetaloggerStatus) -> Self {
+        let time = |time: Option<i64>| time.map(|time| utc(WallTime(time)));
         let last = status.report.as_ref();
         let now = current(status).into_iter();
         let state = match last {
@@ -275,33 +289,75 @@ pub fn to_json(report: &LeaderReport) -> Vec<Value> {
             Some(_) => "running",
             None => "unknown",
         };
-        json!({
-            "name": status.name,
-            "state": state,
-            "address": last.map(|own| &own.address).filter(|address| !address.is_empty()),
-            "silent_ms": status.silent_ms,
-            "lag_ms": lag_ms(status),
-            "feed_lag_ms": feed_lag_ms(status),
-            "gaps": last.map(|own| own.gaps),
-            "last_gap_time": time(last.and_then(|own| own.last_gap_time)),
-            "archive_start_time": time(last.and_then(|own| own.archive_start_time)),
-            "archive_bytes": last.map(|own| own.archive_bytes),
-            "event_bytes": last.map(|own| own.event_bytes),
-            "problems": Vec::from_iter(now.clone().flat_map(|own| &own.problems).map(problem)),
-            "cursors": Vec::from_iter(now.flat_map(|own| &own.cursors).map(cursor)),
-            "warnings": Vec::from_iter(troubles(report, status).iter().map(|(trouble, _)| trouble.name())),
-        })
-    };
-    report.metaloggers.iter().map(one).collect()
+        Self {
+            name: status.name.clone(),
+            state,
+            address: last.and_then(|own| present(&own.address)),
+            silent_ms: status.silent_ms,
+            lag_ms: lag_ms(status),
+            feed_lag_ms: feed_lag_ms(status),
+            gaps: last.map(|own| own.gaps),
+            last_gap_time: time(last.and_then(|own| own.last_gap_time)),
+            archive_start_time: time(last.and_then(|own| own.archive_start_time)),
+            archive_bytes: last.map(|own| own.archive_bytes),
+            event_bytes: last.map(|own| own.event_bytes),
+            problems: now.clone().flat_map(|own| &own.problems).map(Problem::of).collect(),
+            cursors: now.flat_map(|own| &own.cursors).map(Cursor::of).collect(),
+            warnings: troubles(report, status).iter().map(|(trouble, _)| trouble.name()).collect(),
+        }
+    }
 }
 
-pub fn points_json(report: &LeaderReport) -> Value {
-    let backup = report.backup.unwrap_or_default();
-    json!({
-        "count": report.points.len(),
-        "times": Vec::from_iter(report.points.iter().map(|point| utc(WallTime(point.time)))),
-        "period_ms": backup.point_period_ms,
-        "held_bytes": report.silent_groups.is_empty().then_some(backup.held_bytes),
-        "overdue": overdue_point(report).is_some(),
-    })
+#[derive(Clone, Serialize, ToSchema)]
+pub struct Problem {
+    kind: String,
+    detail: String,
+}
+
+impl Problem {
+    pub fn of(problem: &MetaloggerProblem) -> Self {
+        Self {
+            kind: problem.kind().as_str_name().trim_start_matches("METALOGGER_PROBLEM_KIND_").to_lowercase(),
+            detail: problem.detail.clone(),
+        }
+    }
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct Cursor {
+    name: String,
+    lag_ms: u64,
+    behind: bool,
+}
+
+impl Cursor {
+    pub fn of(cursor: &NamedCursorLag) -> Self {
+        Self { name: cursor.name.clone(), lag_ms: cursor.lag_ms, behind: is_hook_behind(cursor) }
+    }
+}
+
+pub fn states(report: &LeaderReport) -> Vec<MetaloggerState> {
+    report.metaloggers.iter().map(|status| MetaloggerState::of(report, status)).collect()
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct RestorePoints {
+    count: usize,
+    times: Vec<String>,
+    period_ms: u64,
+    held_bytes: Option<u64>,
+    overdue: bool,
+}
+
+impl RestorePoints {
+    pub fn of(report: &LeaderReport) -> Self {
+        let backup = report.backup.unwrap_or_default();
+        Self {
+            count: report.points.len(),
+            times: report.points.iter().map(|point| utc(WallTime(point.time))).collect(),
+            period_ms: backup.point_period_ms,
+            held_bytes: report.silent_groups.is_empty().then_some(backup.held_bytes),
+            overdue: overdue_point(report).is_some(),
+        }
+    }
 }

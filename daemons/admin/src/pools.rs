@@ -4,8 +4,9 @@ use mooseng_core::label::{DiskKind, Label};
 use mooseng_core::placement::FREE_BYTES_MIN;
 use mooseng_net::proto::admin::LeaderReport;
 use mooseng_net::proto::cluster::ChunkServerLiveness;
-use serde_json::{Value, json};
+use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
+use utoipa::ToSchema;
 
 #[derive(Clone, Copy, Default)]
 pub struct Pool {
@@ -45,14 +46,23 @@ pub fn labelled(report: &LeaderReport) -> Vec<(String, Pool)> {
     pools(report).into_iter().filter_map(|(label, pool)| Some((label?.to_string(), pool))).collect()
 }
 
-pub(crate) fn to_json(report: &LeaderReport) -> Value {
-    Value::from_iter(labelled(report).into_iter().map(|(label, pool)| {
-        json!({
-            "label": label,
-            "total_bytes": pool.total_bytes,
-            "used_bytes": pool.used_bytes,
-            "working_disks": pool.working,
-            "writable_disks": pool.writable,
-        })
-    }))
+#[derive(Clone, Serialize, ToSchema)]
+pub struct PoolUse {
+    label: String,
+    total_bytes: u64,
+    used_bytes: u64,
+    working_disks: u64,
+    writable_disks: u64,
+}
+
+impl PoolUse {
+    pub fn of((label, pool): (String, Pool)) -> Self {
+        Self {
+            label,
+            total_bytes: pool.total_bytes,
+            used_bytes: pool.used_bytes,
+            working_disks: pool.working,
+            writable_disks: pool.writable,
+        }
+    }
 }

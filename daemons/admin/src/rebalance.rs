@@ -3,8 +3,9 @@
 use crate::words::silent_groups;
 use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport, RebalanceState};
 use mooseng_net::proto::cluster::ChunkServerLiveness;
-use serde_json::{Value, json};
+use serde::Serialize;
 use std::collections::BTreeMap;
+use utoipa::ToSchema;
 
 /// The share of its disk that a server's parts take, in millionths.
 pub fn utilisation_ppm(chunk: &ChunkServerHealth) -> Option<u64> {
@@ -82,17 +83,30 @@ pub fn warning(report: &LeaderReport) -> Option<String> {
     ))
 }
 
-pub fn to_json(report: &LeaderReport) -> Option<Value> {
-    let rebalance = report.rebalance?;
-    Some(json!({
-        "running": is_running(report),
-        "state": rebalance.state().as_str_name().trim_start_matches("REBALANCE_STATE_").to_lowercase(),
-        "threshold_percent": rebalance.threshold_percent,
-        "awaited_server": (rebalance.awaited_server != 0).then_some(rebalance.awaited_server),
-        "failing_server": (rebalance.failing_server != 0).then_some(rebalance.failing_server),
-        "parts_moved": rebalance.parts_moved,
-        "bytes_moved": rebalance.bytes_moved,
-    }))
+#[derive(Clone, Serialize, ToSchema)]
+pub struct RebalanceProgress {
+    running: bool,
+    state: String,
+    threshold_percent: u32,
+    awaited_server: Option<u64>,
+    failing_server: Option<u64>,
+    moved_parts: u64,
+    moved_bytes: u64,
+}
+
+impl RebalanceProgress {
+    pub fn of(report: &LeaderReport) -> Option<Self> {
+        let rebalance = report.rebalance?;
+        Some(Self {
+            running: is_running(report),
+            state: rebalance.state().as_str_name().trim_start_matches("REBALANCE_STATE_").to_lowercase(),
+            threshold_percent: rebalance.threshold_percent,
+            awaited_server: (rebalance.awaited_server != 0).then_some(rebalance.awaited_server),
+            failing_server: (rebalance.failing_server != 0).then_some(rebalance.failing_server),
+            moved_parts: rebalance.parts_moved,
+            moved_bytes: rebalance.bytes_moved,
+        })
+    }
 }
 
 #[cfg(test)]

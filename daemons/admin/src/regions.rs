@@ -1,5 +1,9 @@
 //! The links and volumes of a region, from the reports of its gateways.
 
+mod replies;
+
+pub use replies::{Federation, RegionLink, VolumeState};
+
 use mooseng_core::codec::Field;
 use mooseng_core::env::Body;
 use mooseng_core::id::{RegionId, VolumeId};
@@ -7,7 +11,8 @@ use mooseng_core::time::{Instant, WallTime};
 use mooseng_net::proto::regions::{BodyOnly, VolumesClient};
 use mooseng_net::rpc::{CallError, Channel};
 use mooseng_volume::{FederationTable, LinkReport, MemberStatus, Mode, Phase, RegionReport, VolumeKey};
-use serde_json::{Value, json};
+use serde::Serialize;
+use utoipa::ToSchema;
 
 const SILENT_AFTER_MS: u64 = 3_000;
 
@@ -50,9 +55,10 @@ pub struct Volume {
 }
 
 /// What another region has not acknowledged.
-#[derive(Clone)]
+#[derive(Clone, Serialize, ToSchema)]
 pub struct RegionLag {
     pub region: String,
+    #[serde(rename = "cache")]
     pub is_cache: bool,
     pub changes: u64,
     pub bytes: u64,
@@ -72,6 +78,11 @@ fn region_name(table: &FederationTable, region: RegionId) -> String {
 }
 
 impl Regions {
+    /// `None` outside a federation.
+    pub fn federation(&self) -> Option<Federation> {
+        self.is_federated().then(|| Federation::of(self))
+    }
+
     /// Asks the root group's leader. Returns `None` if its reply is malformed.
     pub async fn fetch(leader: Channel, now: WallTime, deadline: Instant) -> Result<Option<Self>, CallError> {
         let client = VolumesClient::new(leader);
@@ -140,34 +151,6 @@ impl Regions {
     pub fn lag_ms(&self, region: &str) -> u64 {
         let lags = self.volumes.iter().flat_map(|volume| &volume.lags);
         lags.filter(|lag| lag.region == region).map(|lag| lag.age_ms).max().unwrap_or(0)
-    }
-
-    /// Null outside a federation.
-    pub fn to_json(&self) -> Value {
-        if !self.is_federated() {
-            return Value::Null;
-        }
-        let links = self.links.iter().map(|link| {
-            let report = link.report.as_ref();
-            json!({
-                "region": link.name,
-                "up": link.is_up(),
-                "lag_ms": self.lag_ms(&link.name),
-                "silent_ms": report.map(|report| report.silent_ms),
-                "round_trip_us": report.map(|report| report.round_trip_us),
-                "clock_offset_ms": report.map(|report| report.clock_offset_ms),
-                "bytes_sent": report.map(|report| report.bytes_sent),
-                "bytes_received": report.map(|report| report.bytes_received),
-            })
-        });
-        json!({
-            "region": self.name,
-            "table_home": self.table_home,
-            "ring": self.ring,
-            "gateways": self.gateways,
-            "links": links.collect::<Value>(),
-            "volumes": self.volumes.iter().map(Volume::to_json).collect::<Value>(),
-        })
     }
 }
 
@@ -256,32 +239,5 @@ impl Volume {
         let age_ms = self.slowest().filter(|lag| lag.age_ms > 0)?.age_ms;
         let used = self.backlog_percent().min(100);
         age_ms.saturating_mul(100 - used).checked_div(used)
-    }
-
-    pub fn to_json(&self) -> Value {
-        let lags = self.lags.iter().map(|RegionLag { region, is_cache, changes, bytes, age_ms }| {
-            json!({ "region": region, "cache": is_cache, "changes": changes, "bytes": bytes, "age_ms": age_ms })
-        });
-        let status = self.status.as_ref();
-        json!({
-            "volume": self.id.get(),
-            "name": self.name,
-            "mode": mode_name(self.mode),
-            "state": self.state(),
-            "resync_obstacle": self.obstacle,
-            "merge_failure": self.merge_failure,
-            "home": self.home,
-            "lags": lags.collect::<Value>(),
-            "conflicts": self.conflicts(),
-            "backlog_percent": self.backlog_percent(),
-            "backlog_ms_left": self.backlog_ms_left(),
-            "backlog_changes": status.map(|status| status.backlog_changes),
-            "backlog_bytes": status.map(|status| status.backlog_bytes),
-            "backlog_bytes_max": status.map(|status| status.settings.backlog_bytes_max),
-            "held_bytes": status.map(|status| status.held_bytes),
-            "held_bytes_max": status.map(|status| status.limits.held_bytes_max),
-            "cache_bytes_max": status.and_then(|status| status.limits.cache_bytes_max),
-            "failover_after_ms": status.map(|status| status.settings.failover_after_ms),
-        })
     }
 }

@@ -8,6 +8,7 @@ use futures::future::join_all;
 use mooseng_core::env::Address;
 use mooseng_core::id::ServerId;
 use mooseng_core::placement::host_of;
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_machine::RealEnv;
 use mooseng_net::proto::admin::{
@@ -22,7 +23,6 @@ use mooseng_net::proto::hosts::{HostStage, HostStatus, HostsClient, ListHostsReq
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Channels, Code, Status};
 use mooseng_net::telemetry::list_consoles;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Asks the configured servers, the members that they name, and the members that only the leader knows.
@@ -142,14 +142,6 @@ impl Surveyor {
         }
     }
 
-    fn parts(&self) -> MutexGuard<'_, PartCounts> {
-        self.parts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn disks(&self) -> MutexGuard<'_, DiskReplies> {
-        self.disks.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn leader_channel(&self, survey: &Survey) -> Option<Channel> {
         let leaders =
             survey.servers.iter().filter_map(|replies| Some((replies.report()?.term, &replies.address)));
@@ -162,7 +154,7 @@ impl Surveyor {
         chunk: &ChunkServerHealth,
         count: usize,
     ) -> Option<(u64, Result<ChunkStatusReply, CallError>)> {
-        if let Some(reply) = self.disks().reuse(chunk, self.env.clock().now()) {
+        if let Some(reply) = self.disks.lock().reuse(chunk, self.env.clock().now()) {
             return Some((chunk.server, Ok(reply)));
         }
         let ask = async |timeout| {
@@ -178,7 +170,7 @@ impl Surveyor {
             ChunkServerLiveness::Alive => {
                 let result = ask(self.timeout).await;
                 if let Ok(reply) = &result {
-                    self.disks().keep(chunk.server, reply, count, self.env.clock().now());
+                    self.disks.lock().keep(chunk.server, reply, count, self.env.clock().now());
                 }
                 Some((chunk.server, result))
             }
@@ -193,7 +185,7 @@ impl Surveyor {
         let env = &self.env;
         let deadline = || env.clock().now() + self.timeout;
         let (mut survey, mut addresses) = (Survey::default(), servers.to_vec());
-        let request = HealthRequest { brief: self.parts().are_valid(env.clock().now()) };
+        let request = HealthRequest { brief: self.parts.lock().are_valid(env.clock().now()) };
         let mut arrivals = Vec::new();
         for _ in 0..ROUNDS {
             let replies =
@@ -211,9 +203,9 @@ impl Surveyor {
                 .await;
         survey.chunks = replies.into_iter().flatten().collect();
         if request.brief {
-            self.parts().fill_in(&mut survey);
+            self.parts.lock().fill_in(&mut survey);
         } else {
-            self.parts().keep(&survey, env.clock().now());
+            self.parts.lock().keep(&survey, env.clock().now());
         }
         let hosts = survey.fetch_hosts(self, deadline()).await;
         survey.lacks_hosts = hosts.is_none();

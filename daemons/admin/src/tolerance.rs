@@ -7,7 +7,8 @@ use mooseng_core::class::StorageClass;
 use mooseng_core::id::ServerId;
 use mooseng_meta_state::{FailureDomains, ServerPlace, Tolerance};
 use mooseng_net::proto::admin::LeaderReport;
-use serde_json::{Value, json};
+use serde::Serialize;
+use utoipa::ToSchema;
 
 /// `None` if it is unknown, if there are no data, or if some are unreadable already.
 fn of_data(report: &LeaderReport) -> Option<Tolerance> {
@@ -67,16 +68,48 @@ pub fn class_names(classes: &[u32]) -> Vec<String> {
     classes.iter().filter_map(|raw| StorageClass::from_raw(*raw)).map(|class| class.to_string()).collect()
 }
 
-pub fn to_json(survey: &Survey) -> Value {
-    let reported = survey.report().and_then(|report| report.tolerance.as_ref());
-    json!({
-        "data": survey.report().and_then(of_data).map(|Tolerance { servers, disks, hosts, racks }| {
-            json!({ "servers": servers, "disks": disks, "hosts": hosts, "racks": racks })
-        }),
-        "metadata": of_metadata(survey).map(|Tolerance { servers, hosts, racks, .. }| {
-            json!({ "servers": servers, "hosts": hosts, "racks": racks })
-        }),
-        "classes_needing_a_host": reported.map(|reported| class_names(&reported.classes_needing_a_host)),
-        "classes_needing_a_rack": reported.map(|reported| class_names(&reported.classes_needing_a_rack)),
-    })
+/// How many may fail at once.
+#[derive(Clone, Serialize, ToSchema)]
+pub struct Tolerances {
+    data: Option<DataTolerance>,
+    metadata: Option<MetadataTolerance>,
+    classes_needing_a_host: Option<Vec<String>>,
+    classes_needing_a_rack: Option<Vec<String>>,
+}
+
+impl Tolerances {
+    pub fn of(survey: &Survey) -> Self {
+        let reported = survey.report().and_then(|report| report.tolerance.as_ref());
+        let data = survey.report().and_then(of_data);
+        Self {
+            data: data.map(|Tolerance { servers, disks, hosts, racks }| DataTolerance {
+                servers,
+                disks,
+                hosts,
+                racks,
+            }),
+            metadata: of_metadata(survey).map(|Tolerance { servers, hosts, racks, .. }| MetadataTolerance {
+                servers,
+                hosts,
+                racks,
+            }),
+            classes_needing_a_host: reported.map(|reported| class_names(&reported.classes_needing_a_host)),
+            classes_needing_a_rack: reported.map(|reported| class_names(&reported.classes_needing_a_rack)),
+        }
+    }
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct DataTolerance {
+    servers: u8,
+    disks: u8,
+    hosts: u8,
+    racks: u8,
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct MetadataTolerance {
+    servers: u8,
+    hosts: u8,
+    racks: u8,
 }

@@ -86,6 +86,11 @@ pub fn liveness_name(liveness: ChunkServerLiveness) -> &'static str {
     }
 }
 
+/// Protobuf has an empty text for a missing one.
+pub fn present(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| text.to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -15,13 +15,14 @@ use crate::views::Snapshot;
 use mooseng_api::http::{Https, Limits, serve_router};
 use mooseng_core::env::{Address, Listener, Net};
 use mooseng_core::identity::{Credential, IdentityError};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_machine::RealEnv;
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::proto::telemetry::{ConsoleAddress, TelemetryHandler};
 use mooseng_net::rpc::route::MemberList;
 use mooseng_net::rpc::{self, Admission, ChannelConfig, ServerConfig};
 use mooseng_net::telemetry::announce_console;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -61,7 +62,7 @@ pub struct Console {
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 impl Console {

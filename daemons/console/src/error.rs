@@ -1,12 +1,11 @@
-//! Why a request failed. Each error is one line of plain text.
+//! Why a request failed.
 
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use mooseng_admin::conflicts::ConflictError;
-use mooseng_admin::words::escaped;
+
+use mooseng_admin::error::{AdminError, ErrorCode, ErrorReply};
 use mooseng_client::ClientError;
 use mooseng_core::namespace::Refusal;
-use mooseng_net::history::{SnapshotError, SnapshotRefusal};
 use mooseng_net::hosts::LeaderError;
 use mooseng_net::rpc::Code;
 
@@ -14,6 +13,8 @@ pub(crate) type Result<T, E = ConsoleError> = std::result::Result<T, E>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConsoleError {
+    #[error(transparent)]
+    Action(#[from] AdminError),
     #[error("{0}")]
     Invalid(String),
     #[error("{0}; `mooseng token create console` prints a new link")]
@@ -29,18 +30,17 @@ pub enum ConsoleError {
 
 impl IntoResponse for ConsoleError {
     fn into_response(self) -> Response {
-        let line = escaped(&self.to_string());
-        let status = match self {
-            Self::Invalid(_) => StatusCode::BAD_REQUEST,
-            Self::Denied(_) => StatusCode::FORBIDDEN,
-            Self::NotFound(_) => StatusCode::NOT_FOUND,
-            Self::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
-            Self::SignedOut(_) => {
-                return (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], line)
-                    .into_response();
-            }
+        let code = match &self {
+            Self::Action(error) => error.code(),
+            Self::Invalid(_) => ErrorCode::Usage,
+            Self::SignedOut(_) => ErrorCode::SignedOut,
+            Self::Denied(_) => ErrorCode::Denied,
+            Self::NotFound(_) => ErrorCode::NotFound,
+            Self::Unavailable(_) => ErrorCode::NoAnswer,
         };
-        (status, line).into_response()
+        let status = StatusCode::from_u16(code.http_status()).expect("a valid status");
+        let challenge = (code == ErrorCode::SignedOut).then_some([(header::WWW_AUTHENTICATE, "Bearer")]);
+        (status, challenge, axum::Json(ErrorReply::of(code, &self))).into_response()
     }
 }
 
@@ -59,29 +59,6 @@ impl From<ClientError> for ConsoleError {
         match error {
             ClientError::Refused { .. } => Self::Invalid(error.to_string()),
             _ => Self::Unavailable(error.to_string()),
-        }
-    }
-}
-
-impl From<ConflictError> for ConsoleError {
-    fn from(error: ConflictError) -> Self {
-        match error {
-            ConflictError::Client(error) => error.into(),
-            ConflictError::Copy(_) | ConflictError::Unexpected => Self::Unavailable(error.to_string()),
-            _ => Self::Invalid(error.to_string()),
-        }
-    }
-}
-
-impl From<SnapshotError> for ConsoleError {
-    fn from(error: SnapshotError) -> Self {
-        match error {
-            SnapshotError::Refused(SnapshotRefusal::NoDirectory | SnapshotRefusal::NoSnapshot, line) => {
-                Self::NotFound(line)
-            }
-            SnapshotError::Refused(_, line) => Self::Invalid(line),
-            SnapshotError::Leader(error) => error.into(),
-            SnapshotError::Delayed(_) | SnapshotError::Malformed(_) => Self::Unavailable(error.to_string()),
         }
     }
 }

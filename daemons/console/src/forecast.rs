@@ -126,10 +126,6 @@ fn growth_per_day(history: &[Space], bytes: fn(&Space) -> u64) -> Option<f64> {
     slopes.get(slopes.len() / 2).copied()
 }
 
-pub(crate) fn parse_class(text: &str) -> Result<StorageClass> {
-    text.parse().map_err(|error| ConsoleError::Invalid(format!("class: {error}")))
-}
-
 pub(crate) fn find_class(classes: &Classes, text: &str) -> Result<FileClass> {
     classes.parse(text).map_err(|error| ConsoleError::Invalid(format!("class: {error}")))
 }

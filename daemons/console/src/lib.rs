@@ -22,6 +22,7 @@ pub use error::ConsoleError;
 pub use forecast::{Capacity, CapacityPlan, Kept, PoolForecast, Spared};
 pub use otlp::Collector;
 pub use records::{Event, EventFilter, Trace, TraceFilter};
+pub use routes::openapi::description;
 pub use service::{Question, Top, TopRow};
 pub use store::Store;
 pub use usage::Load;

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Request, Uri, header};
 use hyper_util::rt::TokioIo;
+use mooseng_admin::value::FromText;
 use mooseng_core::random::Rng;
 use mooseng_machine::{LogLevel, RealEnv};
 use mooseng_net::hosts::{from_hex, random_bytes};
@@ -134,5 +135,13 @@ fn spans_of(trace: &Trace, rng: &mut impl Rng) -> ResourceSpans {
         resource: Some(Resource { attributes, ..Resource::default() }),
         scope_spans: vec![ScopeSpans { spans, ..ScopeSpans::default() }],
         ..ResourceSpans::default()
+    }
+}
+
+impl FromText for Collector {
+    const FORM: &'static str = "a URL like http://localhost:4318";
+
+    fn from_text(text: &str) -> Result<Self, String> {
+        text.parse().map_err(str::to_owned)
     }
 }

@@ -9,22 +9,18 @@ macro_rules! call {
     }};
 }
 
-mod access;
 mod actions;
 mod assets;
 mod audit_log;
 pub(crate) mod bench;
-mod classes;
-mod conflicts;
+
 mod files;
 mod history;
-mod holders;
+
 mod login;
-mod openapi;
-mod quotas;
-mod snapshots;
+pub(crate) mod openapi;
+
 mod state;
-mod trash;
 
 use crate::console::Console;
 use crate::error::{ConsoleError, Result};
@@ -35,11 +31,10 @@ use axum::http::{HeaderMap, HeaderValue, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::{Extension, Json, Router};
+use mooseng_admin::action::Done;
 use mooseng_api::http::Peer;
 use mooseng_core::identity::Role;
-use serde::Serialize;
 use std::sync::Arc;
-use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 
 type Routes = OpenApiRouter<Arc<Console>>;
@@ -57,30 +52,30 @@ const HEADERS: [(&str, &str); 4] = [
     ("cache-control", "no-store"),
 ];
 
+/// The routes that are no actions, with the role that each needs.
+fn own_routes() -> [(Option<Role>, Routes); 4] {
+    [
+        (Some(Role::Operator), files::routes().merge(bench::routes())),
+        (Some(Role::Reader), state::routes().merge(history::routes())),
+        (Some(Role::Auditor), audit_log::search_routes()),
+        (None, login::routes().merge(openapi::routes()).merge(audit_log::list_routes())),
+    ]
+}
+
 pub(crate) fn router(console: &Arc<Console>) -> Router {
-    let for_operators = actions::routes()
-        .merge(access::routes())
-        .merge(files::routes())
-        .merge(classes::routes())
-        .merge(quotas::routes())
-        .merge(trash::routes())
-        .merge(snapshots::routes())
-        .merge(holders::routes())
-        .merge(bench::routes())
-        .merge(conflicts::routes());
-    let for_readers = state::routes().merge(history::routes());
-    let for_users = login::routes().merge(openapi::routes()).merge(audit_log::list_routes());
-    let api = for_operators
-        .route_layer(from_fn_with_state(Role::Operator, require_role))
-        .merge(for_readers.route_layer(from_fn_with_state(Role::Reader, require_role)))
-        .merge(audit_log::search_routes().route_layer(from_fn_with_state(Role::Auditor, require_role)))
-        .merge(for_users)
-        .route_layer(from_fn_with_state(console.clone(), require_sign_in))
-        .merge(login::public_routes());
-    let (router, description) = Routes::default().nest("/api/v1", api).split_for_parts();
-    router
+    let mut api = actions::router();
+    for (role, routes) in own_routes() {
+        let routes = Router::from(routes);
+        api = api.merge(match role {
+            Some(role) => routes.route_layer(from_fn_with_state(role, require_role)),
+            None => routes,
+        });
+    }
+    let api =
+        api.route_layer(from_fn_with_state(console.clone(), require_sign_in)).merge(login::public_routes());
+    Router::new()
+        .nest("/api/v1", api)
         .fallback(assets::serve)
-        .layer(Extension(openapi::complete(&description)))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(from_fn_with_state(console.clone(), secure))
         .with_state(console.clone())
@@ -144,17 +139,8 @@ impl<S: Sync> FromRequestParts<S> for User {
     }
 }
 
-/// The result of an action.
-#[derive(Serialize, ToSchema)]
-struct Done {
-    message: String,
-    /// What to run on the other computer. It contains a secret.
-    command: Option<String>,
-}
-
-/// Records an action. The message must name no file.
-fn done(user: &User, message: impl Into<String>) -> Json<Done> {
-    let message = message.into();
-    user.record(&message);
-    Json(Done { message, command: None })
+/// Records a change. The message must name no file.
+fn done(user: &User, message: &str) -> Json<Done> {
+    user.record(message);
+    Json(Done { message: message.to_owned() })
 }

@@ -7,13 +7,16 @@ use crate::forecast::CapacityPlan;
 use crate::records::{EventFilter, TraceFilter};
 use crate::usage::Load;
 use crate::views::Snapshot;
+use mooseng_admin::action::to_json;
+
 use mooseng_net::proto::telemetry::{
     ConsoleAnswer, ConsoleQuestion, Telemetry, TelemetryReply, TelemetryReport,
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::sync::Arc;
+use utoipa::ToSchema;
 
 const TOP_ROWS_MAX: usize = 200;
 
@@ -27,7 +30,7 @@ pub enum Question {
     Capacity(CapacityPlan),
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize, ToSchema)]
 pub struct Top {
     pub health: String,
     /// The gravest one.
@@ -40,7 +43,7 @@ pub struct Top {
     pub servers: Vec<TopRow>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, ToSchema)]
 pub struct TopRow {
     pub name: String,
     /// A server's state, or a client's host and mount point.
@@ -48,7 +51,7 @@ pub struct TopRow {
     pub load: Option<Load>,
 }
 
-fn top(snapshot: &Snapshot) -> Top {
+pub(crate) fn top(snapshot: &Snapshot) -> Top {
     let mounts = snapshot.sessions.iter().filter(|session| session.process.is_some());
     let clients = mounts.map(|session| TopRow {
         name: session.session.clone(),
@@ -80,10 +83,10 @@ pub(crate) struct TelemetryService(pub(crate) Arc<Console>);
 impl TelemetryService {
     async fn answer(&self, question: Question) -> Result<Value> {
         Ok(match question {
-            Question::Top => json!(top(&*self.0.recent_snapshot().await)),
-            Question::Events(filter) => json!(self.0.store.events(&filter).await?),
-            Question::Traces(filter) => json!(self.0.store.traces(&filter).await?),
-            Question::Capacity(plan) => json!(self.0.capacity(&plan).await?),
+            Question::Top => to_json(&top(&*self.0.recent_snapshot().await)),
+            Question::Events(filter) => to_json(&self.0.store.events(&filter).await?),
+            Question::Traces(filter) => to_json(&self.0.store.traces(&filter).await?),
+            Question::Capacity(plan) => to_json(&self.0.capacity(&plan).await?),
         })
     }
 }

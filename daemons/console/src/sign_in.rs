@@ -1,8 +1,9 @@
 //! The users who are signed in. Each has a certificate of their own, so the servers decide what they may do.
 
-use crate::console::{Console, lock};
+use crate::console::{Console, TIMEOUT, lock};
 use crate::error::{ConsoleError, Result};
 use crate::records::ACTION;
+use mooseng_admin::context::{Admin, ClientSettings, Surface};
 use mooseng_core::env::Net;
 use mooseng_core::identity::{Certificate, Claims, Role};
 use mooseng_machine::{LogLevel, RealEnv};
@@ -116,6 +117,11 @@ impl User {
 
     pub(crate) fn role(&self) -> Role {
         self.sign_in.claims.principal.role()
+    }
+
+    pub(crate) fn admin(&self) -> Admin {
+        let settings = ClientSettings { servers: self.console.servers(), timeout: TIMEOUT, credential: None };
+        Admin::new(self.sign_in.env.clone(), settings, Surface::Rest)
     }
 
     pub(crate) fn leader(&self) -> LeaderRoute {

@@ -9,8 +9,9 @@ use crate::forecast::{DAY_SECONDS, HISTORY_DAYS_MAX, Space};
 use crate::processes::Batch;
 use crate::records::{Event, EventFilter, Trace, TraceFilter, role_of};
 use crate::usage::Usage;
+use mooseng_admin::action::to_json;
 use retention::TIERS;
-use serde_json::json;
+
 use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous};
 use sqlx::{QueryBuilder, Sqlite, SqliteConnection, SqlitePool, query, query_as, query_scalar};
 use std::collections::BTreeMap;
@@ -73,7 +74,7 @@ impl Store {
             query("INSERT INTO event (time_ms, role, json) VALUES (?, ?, ?)")
                 .bind(event.time_ms)
                 .bind(role_of(&event.source))
-                .bind(json!(event).to_string())
+                .bind(to_json(&event).to_string())
                 .execute(&mut *transaction)
                 .await?;
         }
@@ -88,7 +89,7 @@ impl Store {
                 .bind(&trace.operation)
                 .bind(batch.time)
                 .bind(i64::try_from(trace.duration_ns).unwrap_or(i64::MAX))
-                .bind(json!(trace).to_string())
+                .bind(to_json(&trace).to_string())
                 .execute(&mut *transaction)
                 .await?;
         }
@@ -97,7 +98,7 @@ impl Store {
 
     pub(crate) async fn write_space(&self, space: Space) -> Result<()> {
         let replace = query("REPLACE INTO space VALUES (?, ?)").bind(space.time / 3_600);
-        replace.bind(json!(space).to_string()).execute(&self.pool).await?;
+        replace.bind(to_json(&space).to_string()).execute(&self.pool).await?;
         Ok(())
     }
 

@@ -1,6 +1,5 @@
 //! The present state as pages show it: the survey, joined with the reports. It names no file, so readers may see it.
 
-mod classes;
 pub(crate) mod groups;
 pub(crate) mod servers;
 pub(crate) mod sessions;
@@ -10,6 +9,9 @@ use crate::cluster::ClusterView;
 use crate::console::{Console, lock};
 use crate::forecast::Space;
 use crate::usage::Load;
+use mooseng_admin::regions::Federation;
+use mooseng_admin::status::{Reason, reasons};
+use mooseng_admin::tolerance::Tolerances;
 use mooseng_admin::verdict::Verdict;
 use mooseng_admin::{rebalance, tolerance};
 use serde::Serialize;
@@ -17,19 +19,12 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 #[derive(Serialize)]
-pub(crate) struct Reason {
-    level: &'static str,
-    topic: &'static str,
-    pub(crate) text: String,
-}
-
-#[derive(Serialize)]
 pub(crate) struct Health {
     pub(crate) level: String,
     /// The gravest come first.
     pub(crate) reasons: Vec<Reason>,
     facts: BTreeMap<&'static str, Vec<String>>,
-    tolerance: serde_json::Value,
+    tolerance: Tolerances,
     /// That of the data, in words.
     data_tolerance: Option<String>,
     /// Set while no leader answers: when one last did, or 0.
@@ -50,7 +45,7 @@ pub(crate) struct Snapshot {
     pub(crate) groups: Vec<groups::Group>,
     pub(crate) sessions: Vec<sessions::ClientSession>,
     pub(crate) slices: slices::Slices,
-    regions: serde_json::Value,
+    regions: Option<Federation>,
     encoded: OnceLock<Vec<String>>,
 }
 
@@ -61,18 +56,13 @@ fn member(name: &str, value: &impl Serialize) -> String {
 impl Snapshot {
     pub(crate) fn of(console: &Console, view: &ClusterView) -> Self {
         let verdict = Verdict::of(&view.survey);
-        let mut reasons = Vec::new();
-        for topic in &verdict.topics {
-            for (level, text) in &topic.reasons {
-                reasons.push(Reason { level: level.word(), topic: topic.name, text: text.clone() });
-            }
-        }
+        let mut reasons = reasons(&verdict);
         reasons.sort_by_key(|reason| reason.level != verdict.level().word());
         let health = Health {
             level: verdict.level().word().to_owned(),
             reasons,
             facts: verdict.topics.into_iter().map(|topic| (topic.name, topic.facts)).collect(),
-            tolerance: tolerance::to_json(&view.survey),
+            tolerance: Tolerances::of(&view.survey),
             data_tolerance: view.survey.report().and_then(tolerance::describe_data),
             leaderless_since_ms: view.survey.report().is_none().then_some(view.report_ms),
             rebalance: view
@@ -94,7 +84,7 @@ impl Snapshot {
             groups: groups::list(view),
             sessions: sessions::list(view, &processes),
             slices: slices::of(&view.report),
-            regions: view.survey.regions.to_json(),
+            regions: view.survey.regions.federation(),
             encoded: OnceLock::new(),
         }
     }

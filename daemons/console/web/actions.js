@@ -17,7 +17,10 @@ function commandLine(label, text) {
   return h(".command", h("small", label), h("code", text), h("button", { key: text, type: "button", onclick }, "Copy"));
 }
 
-/** `warnings`, `command` and `call` take the values of the fields. `call` returns the arguments of `request`. */
+/** The dialog is the confirmation. Only the benchmarks' routes name their method. */
+const toRequest = (call) => (/^[A-Z]+$/.test(call[0]) ? call : ["POST", call[0], { ...call[1], yes: true }]);
+
+/** `warnings`, `command` and `call` take the values of the fields. `call` returns the route and its parameters. */
 export function confirm({ title, effect, warnings = () => [], fields, verb, command, call, then = (done) => toast(sentence(done.message)) }) {
   const key = performance.now();
   const values = () => Object.fromEntries(new FormData(dialog.querySelector("form") ?? undefined));
@@ -40,7 +43,7 @@ export function confirm({ title, effect, warnings = () => [], fields, verb, comm
     const isShown = () => dialog.open && event.target.isConnected;
     show({ isBusy: true });
     try {
-      const done = await request(...call(values()));
+      const done = await request(...toRequest(call(values())));
       if (!done.command) then(done);
       if (!isShown()) return;
       if (!done.command) return dialog.close();
@@ -101,7 +104,7 @@ export const drain = ({ source, server, parts, part_bytes }) =>
         "With this option, copies may share a rack or host, whose failure then hits several at once.")),
     verb: "Start drain",
     command: ({ racks }) => `disk drain ${server}${racks ? " --ignore-racks" : ""}`,
-    call: ({ racks }) => ["POST", `servers/${server}/drain`, { ignore_racks: Boolean(racks) }],
+    call: ({ racks }) => ["disk/drain", { disk: server, ignore_racks: Boolean(racks) }],
   });
 
 export const cancelDrain = ({ server }) =>
@@ -110,7 +113,7 @@ export const cancelDrain = ({ server }) =>
     effect: "It takes new data again. Parts that have moved stay where they are.",
     verb: "Stop drain",
     command: () => `disk drain ${server} --cancel`,
-    call: () => ["DELETE", `servers/${server}/drain`],
+    call: () => ["disk/drain", { disk: server, cancel: true }],
   });
 
 export const startMaintenance = ({ server }) =>
@@ -123,7 +126,7 @@ export const startMaintenance = ({ server }) =>
     ],
     verb: "Start maintenance",
     command: ({ minutes, force }) => `disk maintenance ${server} ${minutes}m${force ? " --force" : ""}`,
-    call: ({ minutes, force }) => ["POST", `servers/${server}/maintenance`, { minutes: +minutes, force: Boolean(force) }],
+    call: ({ minutes, force }) => ["disk/maintenance", { disk: server, time: `${minutes}m`, force: Boolean(force) }],
   });
 
 export const endMaintenance = ({ server }) =>
@@ -132,7 +135,7 @@ export const endMaintenance = ({ server }) =>
     effect: "If it stays silent, it counts as lost, and other servers rebuild its parts.",
     verb: "End maintenance",
     command: () => `disk maintenance ${server} off`,
-    call: () => ["DELETE", `servers/${server}/maintenance`],
+    call: () => ["disk/maintenance", { disk: server, time: "off" }],
   });
 
 export const retire = ({ server, host, parts, state: condition }) =>
@@ -143,7 +146,7 @@ export const retire = ({ server, host, parts, state: condition }) =>
     warnings: () => [parts > 0 && condition !== "lost" && `it still holds ${count(parts, "part")}. Drain it first.`],
     verb: "Retire",
     command: () => `disk rm ${server}`,
-    call: () => ["POST", `servers/${server}/retire`],
+    call: () => ["disk/rm", { disk: server }],
     then: (done) => {
       toast(sentence(done.message));
       go(link("/servers"));
@@ -157,7 +160,7 @@ export const replaceHost = ({ host, host_number }) =>
       "Then the old host's data and vote move elsewhere, and all its servers are removed for good.",
     verb: "Create token",
     command: () => `host replace ${host_number}`,
-    call: () => ["POST", `hosts/${host_number}/replace`],
+    call: () => ["host/replace", { host: host_number }],
   });
 
 export const rebalance = () =>
@@ -167,7 +170,7 @@ export const rebalance = () =>
     fields: input("percent", "One server may stay fuller than another by (%)", { type: "number", min: 1, max: 100, value: 5, required: true }),
     verb: "Start rebalance",
     command: ({ percent }) => `disk rebalance start --threshold ${percent}`,
-    call: ({ percent }) => ["POST", "rebalance", { threshold_percent: +percent }],
+    call: ({ percent }) => ["disk/rebalance/start", { threshold: percent }],
   });
 
 export const stopRebalance = () =>
@@ -176,7 +179,7 @@ export const stopRebalance = () =>
     effect: "Parts that have moved stay where they are.",
     verb: "Stop rebalance",
     command: () => "disk rebalance stop",
-    call: () => ["DELETE", "rebalance"],
+    call: () => ["disk/rebalance/stop"],
   });
 
 export const addHost = () =>
@@ -189,7 +192,7 @@ export const addHost = () =>
     ]),
     verb: "Create token",
     command: ({ admits }) => `token create host --${admits}`,
-    call: ({ admits }) => ["POST", "tokens", { admits }],
+    call: ({ admits }) => ["token/create/host", { [admits.replace("-", "_")]: true }],
   });
 
 export const addUser = () =>
@@ -199,7 +202,7 @@ export const addUser = () =>
     fields: [input("name", "Name", { required: true }), menu("role", "Role", [["reader", "Reader"], ["auditor", "Auditor"], ["operator", "Operator"]])],
     verb: "Create token",
     command: ({ role, name }) => `token create ${quoted(`${role}/${name || "NAME"}`)}`,
-    call: ({ role, name }) => ["POST", "tokens", { admits: `${role}/${name}` }],
+    call: ({ role, name }) => ["token/create", { principal: `${role}/${name}` }],
   });
 
 export const revokeToken = ({ id, admits }) =>
@@ -207,8 +210,8 @@ export const revokeToken = ({ id, admits }) =>
     title: "Revoke a token",
     effect: `It no longer admits ${admits}. Credentials that came from it stay valid.`,
     verb: "Revoke",
-    command: () => `token rm ${id.slice(0, 16)}`,
-    call: () => ["DELETE", `tokens/${id}`],
+    command: () => `token rm ${id}`,
+    call: () => ["token/rm", { token: id }],
   });
 
 export const moveLeader = ({ group, leader, replicas }) =>
@@ -219,7 +222,8 @@ export const moveLeader = ({ group, leader, replicas }) =>
       replicas.filter(({ server, votes }) => votes && server !== leader).map(({ server }) => [server, `Metadata server ${server}`])),
     verb: "Move leader",
     command: ({ server }) => `cluster group lead ${group} --to ${server}`,
-    call: ({ server }) => ["POST", `groups/${group}/leader`, { server: +server }],
+    call: ({ server }) => ["cluster/group/lead", { group, to: server }],
+    then: ({ leader }) => toast(`Server ${leader} leads group ${group}`),
   });
 
 export const evict = (session) =>
@@ -229,7 +233,7 @@ export const evict = (session) =>
       "If it still runs, it opens a new session.",
     verb: "Evict",
     command: () => `cluster session evict ${session.session}`,
-    call: () => ["DELETE", `sessions/${session.session}`],
+    call: () => ["cluster/session/evict", { session: session.session }],
   });
 
 export const grant = (directory) =>
@@ -247,8 +251,8 @@ export const grant = (directory) =>
     command: ({ name, path, squash, writable, history }) =>
       `export create ${quoted(name || "NAME")} ${quoted(path)} ${writable ? "rw" : "ro"} squash=${squash}` +
       (history ? " history" : ""),
-    call: (values) =>
-      ["POST", "exports", { ...values, writable: Boolean(values.writable), history: Boolean(values.history) }],
+    call: ({ name, path, squash, writable, history }) =>
+      ["export/create", { name, path, options: [writable ? "rw" : "ro", `squash=${squash}`, history && "history"].filter(Boolean) }],
   });
 
 export const revokeExport = ({ name, sessions }) =>
@@ -257,7 +261,7 @@ export const revokeExport = ({ name, sessions }) =>
     effect: `This ends ${count(sessions, "session")}, and makes the client's credential useless for good.`,
     verb: "Revoke",
     command: () => `export rm ${quoted(name)}`,
-    call: () => ["DELETE", `exports/${encodeURIComponent(name)}`],
+    call: () => ["export/rm", { name }],
   });
 
 export const setClass = (entry) =>
@@ -272,11 +276,11 @@ export const setClass = (entry) =>
     ],
     verb: "Set class",
     command: (values) => `class set ${quoted(entry.name)} ${quoted(values.class)}${values.force ? " --force" : ""}`,
-    call: (values) => ["POST", "files/class", { ...values, path: entry.name, force: Boolean(values.force) }],
+    call: (values) => ["class/set", { path: entry.name, class: values.class, force: Boolean(values.force) }],
     then: () => toast("The class is set"),
   });
 
-export function defineClass({ name, stages = [], since, key } = {}) {
+export function defineClass({ name, stages = [], age_from, key } = {}) {
   const examples = ["copies=2 on=ssd", "after=2d ec=8+3 on=hdd zstd", "", ""];
   const stagesOf = (values) => examples.map((_, index) => values[`stage${index}`].trim()).filter(Boolean);
   confirm({
@@ -285,15 +289,15 @@ export function defineClass({ name, stages = [], since, key } = {}) {
     fields: [
       h(".pairs", input("name", "Name", { required: true, value: name }), input("key", "Key", { placeholder: "default", value: key })),
       examples.map((placeholder, index) => input(`stage${index}`, `Stage ${index + 1}`, { placeholder, required: !index, value: stages[index]?.stage })),
-      check("read", "Count ages from the last read", since === "read"),
+      check("read", "Count ages from the last read", age_from === "read"),
       check("force", "Force it, even if that removes its key, or the loss of one host or rack makes the data unreadable"),
     ],
     verb: "Define class",
     command: (values) =>
       ["class create", ...[values.name || "NAME", ...stagesOf(values)].map(quoted), values.read && "--age-from read",
         values.key && `--key ${quoted(values.key)}`, values.force && "--force"].filter(Boolean).join(" "),
-    call: (values) => ["POST", "classes",
-      { name: values.name, stages: stagesOf(values), since: values.read ? "read" : "write", key: values.key || null, force: Boolean(values.force) }],
+    call: (values) => ["class/create",
+      { name: values.name, stages: stagesOf(values), age_from: values.read ? "read" : "write", key: values.key || null, force: Boolean(values.force) }],
   });
 }
 
@@ -304,7 +308,8 @@ export function setQuota({ name: path, kind, id, quota }) {
   const attributes = (name) =>
     name.endsWith("bytes") ? { pattern: SIZE_PATTERN, value: exactSize(quota?.[name]) } : { pattern: "\\d+", value: quota?.[name] };
   const limits = (values) => names.map((name) => [name, parseSize(values[name])]);
-  const flag = ([name, limit]) => `--${name.replace("_", "-")} ${limit == null ? "none" : name.endsWith("bytes") ? exactSize(limit) : limit}`;
+  const argument = (name, limit) => (limit == null ? "none" : name.endsWith("bytes") ? exactSize(limit) : limit);
+  const flag = ([name, limit]) => `--${name.replace("_", "-")} ${argument(name, limit)}`;
   const grace_seconds = quota?.grace_seconds ?? 7 * 86400;
   confirm({
     title: "Set the quota",
@@ -312,8 +317,8 @@ export function setQuota({ name: path, kind, id, quota }) {
     fields: h(".pairs", names.map((name) => input(name, labels[name], { placeholder: "no limit", ...attributes(name) }))),
     verb: "Set quota",
     command: (values) => `quota set ${path ? quoted(path) : `--${kind} ${id}`} ${limits(values).map(flag).join(" ")}`,
-    call: (values) => ["POST", path ? "files/quota" : "owners/quota",
-      { ...(path ? { path } : { kind, id }), limits: { ...Object.fromEntries(limits(values)), grace_seconds } }],
+    call: (values) => ["quota/set",
+      { ...(path ? { path } : { [kind]: id }), ...Object.fromEntries(limits(values).map(([name, limit]) => [name, argument(name, limit)])) }],
     then: () => toast("The quota is set"),
   });
 }

@@ -13,7 +13,8 @@ export async function send(method, path, body) {
     throw new Error("the console does not answer");
   });
   if (response.ok) return response;
-  const line = await response.text();
+  const text = await response.text();
+  const line = response.headers.get("content-type")?.includes("json") ? JSON.parse(text).error.message : text;
   if (response.status === 401) state.signedOut = line;
   redraw();
   throw new Error(line);

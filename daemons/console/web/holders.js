@@ -19,8 +19,8 @@ const list = (route, parameters, none) => loaded(resource(route, parameters, REF
 ]);
 
 export const fileHolders = (path) =>
-  card("Holders", "and who waits", list("files/holders", { path }, "No client has it open, locked or cached."));
+  card("Holders", "and who waits", list("file/holders", { path }, "No client has it open, locked or cached."));
 
 export const sessionHoldings = (session) =>
   card(`Files of session ${session}`, anchor("/clients", {}, "All sessions"),
-    list(`sessions/${encodeURIComponent(session)}/holdings`, {}, "It has nothing open, locked or delegated."));
+    list("cluster/session/show", { session }, "It has nothing open, locked or delegated."));

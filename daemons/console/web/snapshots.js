@@ -18,7 +18,7 @@ const create = (path) =>
     fields: input("name", "Name", { required: true, pattern: "[^\\/]+" }),
     verb: "Create",
     command: ({ name }) => `snapshot create ${quoted(path)} ${quoted(name || "NAME")}`,
-    call: ({ name }) => ["POST", "snapshots", { path, name }],
+    call: ({ name }) => ["snapshot/create", { path, name }],
     then: () => toast("The snapshot is created"),
   });
 
@@ -28,7 +28,7 @@ const remove = ({ number, path, name }) =>
     effect: `This deletes the old files of ${path} that only this snapshot has, and cannot be undone. Live files and clones stay as they are.`,
     verb: "Remove",
     command: () => `snapshot rm ${quoted(path)} ${quoted(name)}`,
-    call: () => ["DELETE", `snapshots/${number}`],
+    call: () => ["snapshot/rm", { path, name: `${name}@${number}` }],
     then: () => {
       toast("The snapshot is removed");
       go(changed(NOT_COMPARING), { replace: true });
@@ -44,7 +44,7 @@ const setSchedule = (path, schedule) =>
     fields: input("keep", "Periods and counts, such as 1h=24,1d=7,30d=12", { placeholder: "no schedule", value: schedule?.keep }),
     verb: "Set schedule",
     command: ({ keep }) => `snapshot schedule ${quoted(path)} ${keep ? `--keep ${quoted(keep)}` : "--off"}`,
-    call: ({ keep }) => ["POST", "snapshots/schedule", { path, keep: keep || null }],
+    call: ({ keep }) => ["snapshot/schedule", keep ? { path, keep } : { path, off: true }],
     then: () => toast("The schedule is set"),
   });
 
@@ -56,13 +56,13 @@ const restore = ({ path, name }) =>
     fields: menu("way", "Method", [["clone", "Clone it into a new directory"], ["rollback", "Roll the directory back"]]),
     command: (mounted, { way }) => way === "rollback"
       ? `snapshot rollback ${mounted(path)} ${quoted(name)}`
-      : `clone ${mounted(path)} --snapshot ${quoted(name)} ${mounted(path === "/" ? `/${name}` : `${path}-${name}`)}`,
+      : `file clone ${mounted(path)} --snapshot ${quoted(name)} ${mounted(path === "/" ? `/${name}` : `${path}-${name}`)}`,
   });
 
 const DIRECTORY = { name: "Directory", kind: "wide", value: (row) => row.path, cell: ({ path }) => anchor("/files", { path }, path) };
 const COLUMNS = [
   { name: "Name", kind: "wide", value: (row) => row.name, cell: (row) => [h("span.name", row.name), row.scheduled && [" ", badge("info", "scheduled")]] },
-  { name: "Taken", format: (ms) => `${date(ms)} ${clock(ms)}`, value: (row) => row.time_ms },
+  { name: "Taken", format: (ms) => `${date(ms)} ${clock(ms)}`, value: (row) => Date.parse(row.time) },
   { name: "Holds", format: size, value: (row) => row.bytes },
 ];
 
@@ -75,30 +75,30 @@ const list = (snapshots, ...first) => [
   h("small.body.notes", "Overwritten and removed data count for the newest snapshot that needs them."),
 ];
 
-const missed = ({ missed, path, due_ms, failure }) =>
+const missed = ({ missed, path, due, failure }) =>
   missed
-    ? notice("warning", `a snapshot of ${path} has been due since ${dateTime(due_ms)}${failure ? `: ${failure}` : ""}`)
+    ? notice("warning", `a snapshot of ${path} has been due since ${dateTime(Date.parse(due))}${failure ? `: ${failure}` : ""}`)
     : Boolean(failure) && notice("warning", `the schedule of ${path}: ${failure}`);
 
 function changes(path, snapshots) {
   const names = snapshots.map(({ name }) => [name, name]).toReversed();
-  const found = resource("snapshots/diff", { path, old: parameter("old"), new: parameter("new") });
+  const found = resource("snapshot/diff", { path, old: parameter("old"), new: parameter("new") });
   const aside = [
-    found.value?.complete && `${count(found.value.changes.length, "path")},`,
+    found.value?.complete && `${count(found.value.items.length, "path")},`,
     " from", choice("Old snapshot", "old", names), "to", choice("New snapshot", "new", names),
     h("a.button", { href: changed(NOT_COMPARING) }, "Close"),
   ];
-  return card("Changes", aside, loaded(found, ({ changes, complete }) => [
+  return card("Changes", aside, loaded(found, ({ items: changes, complete }) => [
     !complete && notice("info", `these are the first ${number(changes.length)}; \`mooseng snapshot diff\` lists all`),
     !changes.length ? complete && empty("Both snapshots have the same files.") : table("changes", changes, [
       { name: "Path", kind: "wide", value: (row) => row.path, cell: ({ path, kind }) => entryName({ name: path, kind }) },
       { name: "Change", value: (row) => row.change, cell: (row) => h("span.chip", CHANGES[row.change]) },
-      { name: "Changed data", format: size, value: (row) => row.ranges.reduce((bytes, { length }) => bytes + length, null) },
+      { name: "Changed data", format: size, value: (row) => row.ranges.reduce((bytes, { length_bytes }) => bytes + length_bytes, null) },
     ]),
   ]));
 }
 
-const listingOf = (path) => resource("snapshots", { path }, REFRESH_SECONDS);
+const listingOf = (path) => resource("snapshot/ls", { path }, REFRESH_SECONDS);
 
 export function snapshotsFigure(path) {
   const { value } = listingOf(path);
@@ -112,7 +112,7 @@ export function snapshots(path) {
   const schedule = listing.value?.schedules[0];
   const isComparing = Boolean(parameter("old") && parameter("new"));
   const aside = listing.value && [
-    schedule ? h("span", prose(`keeps \`${schedule.keep}\`${schedule.missed ? "" : `, next on ${dateTime(schedule.due_ms)}`}`)) : "no schedule",
+    schedule ? h("span", prose(`keeps \`${schedule.keep}\`${schedule.missed ? "" : `, next on ${dateTime(Date.parse(schedule.due))}`}`)) : "no schedule",
     h(".buttons",
       snapshots.length > 1 && !isComparing && h("a.button", { href: changed({ old: snapshots.at(-2).name, new: snapshots.at(-1).name }) }, "Compare"),
       action("Set schedule", () => setSchedule(path, schedule)),
@@ -131,7 +131,7 @@ export const allSnapshots = () => loaded(listingOf(), ({ snapshots, schedules })
   schedules.length > 0 && card("Schedules", null, schedules.map(missed), table("schedules", schedules, [
     DIRECTORY,
     { name: "Keeps", cell: (row) => h("code", row.keep) },
-    { name: "Next snapshot", format: dateTime, value: (row) => row.due_ms },
+    { name: "Next snapshot", format: dateTime, value: (row) => Date.parse(row.due) },
     ...actionColumn((row) => action("Set schedule", () => setSchedule(row.path, row))),
   ], (row) => row.path)),
   card("All snapshots", count(snapshots.length, "snapshot"),

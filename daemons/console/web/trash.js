@@ -16,7 +16,7 @@ const setRetention = ({ name: path, retention_seconds }) =>
     fields: input("time", "Retention, such as 12h or 7d; 0 turns the trash off", { required: true, pattern: TIME_PATTERN, value: exactTime(retention_seconds) }),
     verb: "Set retention",
     command: ({ time }) => `trash set ${quoted(path)} ${quoted(time || "TIME")}`,
-    call: ({ time }) => ["POST", "trash/retention", { path, seconds: parseTime(time) }],
+    call: ({ time }) => ["trash/set", { path, retention: time }],
     then: () => toast("The retention is set"),
   });
 
@@ -26,7 +26,7 @@ const purge = (path) =>
     effect: `This deletes the trash of all users in ${path} and in every directory below it, and cannot be undone. Snapshots keep their files.`,
     verb: "Purge",
     command: () => `trash purge ${quoted(path)}`,
-    call: () => ["POST", "trash/purge", { path }],
+    call: () => ["trash/purge", { path }],
     then: () => toast("The trash is purged"),
   });
 
@@ -44,14 +44,14 @@ export const trashFigure = (seconds) =>
 export function trash(entry) {
   const names = (parameter("removed") ?? "").split("/").filter(Boolean);
   const inside = (names) => changed({ removed: names.join("/"), "trash-cookie": null });
-  const listing = resource("trash", { path: entry.name, removed: names.join("/"), cookie: parameter("trash-cookie") });
+  const listing = resource("trash/ls", { path: entry.name, removed: `/${names.join("/")}`, page: parameter("trash-cookie") ?? "0" });
   const next = listing.value?.next;
   const crumb = (name, index) => [h("span.muted", " / "), h("a", { href: inside(names.slice(0, index + 1)) }, name)];
   const columns = [
     { name: "Name", kind: "wide", value: (row) => row.name, cell: (row) => entryName(row, row.kind === "directory" && inside([...names, row.name])) },
     { name: "Owner", value: (row) => `${row.uid}:${row.gid}` },
     { name: "Size", format: size, value: (row) => (row.kind === "directory" ? null : row.bytes) },
-    { name: "Removed", format: dateTime, value: (row) => row.removed_ms },
+    { name: "Removed", format: dateTime, value: (row) => Date.parse(row.removed) },
     ...actionColumn(({ name, kind }) => action("Restore", () => restore(child(entry.name, [...names, name].join("/")), kind))),
   ];
   const aside = [
@@ -63,6 +63,6 @@ export function trash(entry) {
   return card("Trash", aside,
     names.length > 0 && h("p.body.name", h("a", { href: inside([]) }, "Trash"), names.map(crumb)),
     loaded(listing, ({ entries }) => entries.length
-      ? table("trash", entries.toSorted((one, other) => other.removed_ms - one.removed_ms), columns, (row) => row.name)
+      ? table("trash", entries.toReversed(), columns, (row) => row.name)
       : empty("It is empty. Each directory has its own trash, which a mount shows in `.mooseng/trash`.")));
 }

@@ -12,12 +12,13 @@ use futures::channel::oneshot;
 use futures::future::{join_all, select};
 use mooseng_core::env::{Address, Body, Env, File, OpenMode, sleep};
 use mooseng_core::identity::Roles;
+use mooseng_core::sync::Mutex;
 use mooseng_net::rpc::{
     Admission, CallError, CallReply, Channel, ChannelConfig, Code, Handler, Incoming, Method, ServerConfig,
     Status, serve,
 };
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 static ECHO: Method = Method::open(1, "Test.Echo", false);
@@ -73,7 +74,7 @@ impl Handler for TestService {
             3 => std::future::pending().await,
             _ => {
                 // If the server stops before the reply is sent, the caller sees a lost connection.
-                if let Some(stop) = self.stop.lock().expect("not poisoned").take() {
+                if let Some(stop) = self.stop.lock().take() {
                     let _ = stop.send(());
                 }
                 Ok(CallReply::nothing())

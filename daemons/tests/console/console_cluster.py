@@ -71,7 +71,7 @@ class ConsoleCluster(Cluster):
     def credential(self, principal):
         path = self.root / f"{principal.replace('/', '-')}.pem"
         if not path.exists():
-            command = self.api.ok("POST", "tokens", json={"admits": principal})["command"]
+            command = self.api.ok("POST", "token/create", json={"principal": principal})["command"]
             self.token_redeem(token_in(command), out=path)
         return path
 

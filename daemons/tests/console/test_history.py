@@ -66,8 +66,8 @@ def test_a_removed_tree_comes_back_and_a_reader_sees_no_name(cluster, operator):
     assert cluster.run_printed(*command) == "purged 0 names\n"
 
     reader = Api(cluster.link("reader/anna"))
-    wait_until("the actions are recorded", lambda: reader.get("audit", text="purged the trash"))
-    wait_until("a reader sees the totals", lambda: (reader.get("capacity")["kept"] or {}).get("snapshots") == 2)
+    wait_until("the actions are recorded", lambda: reader.get("audit", text="ran trash purge"))
+    wait_until("a reader sees the totals", lambda: (reader.get("cluster/capacity")["kept"] or {}).get("snapshots") == 2)
     for route in "audit", "events", "slices", "status":
         assert SECRET not in json.dumps(reader.get(route, limit=255)), route
 
@@ -80,7 +80,7 @@ def test_a_removed_tree_comes_back_and_a_reader_sees_no_name(cluster, operator):
     for name in f"{SECRET}-run", "auto-":
         operator.act("Remove", operator.row(name))
     operator.sees("There is none yet")
-    assert cluster.api.get("snapshots") == {"snapshots": [], "schedules": []}
+    assert cluster.api.get("snapshot/ls") == {"snapshots": [], "schedules": []}
     for directory in top, clone:
         shutil.rmtree(directory)
     cluster.trash_purge("/", yes=True)

@@ -132,13 +132,13 @@ def test_classes_and_owners(cluster, operator):
     command = operator.act("Define a class", name="media", stage0="copies=3", stage1="after=2d ec=4+2 zstd")
     operator.sees("after=2d ec=4+2 zstd")
     assert "has this definition already" in cluster.run_printed(*command)
-    cluster.api.ok("POST", "owners/quota", json={"kind": "user", "id": 4711, "limits": {"inodes": 0, "grace_seconds": 0}})
+    cluster.api.ok("POST", "quota/set", json={"user": 4711, "inodes": 0, "grace": "0s"})
     operator.open("Files")
     operator.follow("Users and groups")
     expect(operator.row("user 4711")).to_contain_text("full")
     operator.check("owners", LOOKS[1:2])
     cluster.quota_rm(user=4711)
-    wait_until("all groups have dropped the limit", lambda: all(one["id"] != 4711 for one in cluster.api.get("owners")["owners"]))
+    wait_until("all groups have dropped the limit", lambda: all(one["id"] != 4711 for one in cluster.api.get("quota/ls", users="true")["quotas"]))
 
 
 def test_actions_on_files_and_clients(cluster, operator):
@@ -161,7 +161,7 @@ def test_actions_on_files_and_clients(cluster, operator):
     operator.act("Revoke", operator.row("/vm"))
     assert "laptop" not in cluster.export_ls()
     session = operator.act("Evict", operator.row(str(cluster.quiet_mount)))[-1]
-    assert int(session) not in [one["session"] for one in cluster.session_ls.json()]
+    assert session not in [one["session"] for one in cluster.session_ls.json()["sessions"]]
 
 
 def test_actions_on_servers_and_groups(cluster, operator):
@@ -169,7 +169,7 @@ def test_actions_on_servers_and_groups(cluster, operator):
     assert operator.act("Add a host")[:2] == ["host", "join"]
     operator.act("Rebalance", percent="77")
     assert cluster.rebalance_show.json()["rebalance"]["threshold_percent"] == 77
-    cluster.api.ok("DELETE", "rebalance")
+    cluster.api.ok("POST", "disk/rebalance/stop", json={})
     operator.open("Metadata")
     leader = operator.act("Move leader")[-1]
     expect(operator.row("healthy").first).to_contain_text(f"Server {leader}")

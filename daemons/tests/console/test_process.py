@@ -35,7 +35,7 @@ def test_beyond_loopback_only_https_is_served(cluster, visit, tmp_path):
         wait_until("all servers report to this console too", lambda: all(one["process"] for one in api.get("servers")))
         visit(cluster.link(url=url)).sees("Busiest clients")
         refusal = api.send("GET", "bench/runs")
-        assert refusal.status_code == 503 and re.fullmatch("database: .*", refusal.text) and "hidden" not in refusal.text
+        assert refusal.status_code == 503 and re.fullmatch("database: .*", refusal.json()["error"]["message"]) and "hidden" not in refusal.text
         api.url = url.replace("https", "http")
         assert [api.send("GET", "status").status_code, api.send("POST", "login").status_code] == [403, 403]
         assert requests.get(api.url, allow_redirects=False).headers["Location"] == url
@@ -96,7 +96,7 @@ def test_a_frozen_console_delays_no_call_and_its_page_turns_grey(cluster, operat
 
 def test_a_week_of_history_gives_a_forecast(cluster, operator):
     assert "a forecast needs a week of history" in cluster.cluster_capacity()
-    now = cluster.api.get("capacity")["history"][-1]
+    now = cluster.api.get("cluster/capacity")["history"][-1]
     hourly = now["used_bytes"] // 2000
     with sqlite3.connect(cluster.data / "console/history.sqlite", timeout=300) as database:
         for age in range(1, 500):

@@ -8,7 +8,10 @@ import requests
 from console_cluster import SECRET, Api, wait_until
 from playwright.sync_api import expect
 
-FOR_READERS = "audit capacity events groups live login metaloggers openapi.json series servers sessions slices slots status traces".split()
+FOR_READERS = """audit class/ls cluster/capacity cluster/group/ls cluster/session/ls cluster/top disk/ls events groups host/ls live
+    login metaloggers openapi.json series servers sessions slices slots status traces""".split()
+# These would end the cluster that the other tests share, or wait for a region.
+NOT_FUZZED = "^post_(host_rm|disk_rm|region_|volume_|security_|cluster_(group|slot|upgrade)_(create|split|rm|place|move|finish)|config_)"
 
 
 def routes(cluster):
@@ -41,8 +44,8 @@ def test_a_reader_changes_nothing_and_sees_no_file_name(cluster):
     reader = Api(cluster.link("reader/anna"))
     with cluster.load(), cluster.slow_disk("chunk-101"):
         wait_until("a slow call names the file", lambda: SECRET in cluster.debug_trace(limit=100))
-    cluster.api.ok("POST", "files/class", json={"path": f"/home/{SECRET}.db", "class": "copies=2"})
-    wait_until("the action is recorded", lambda: reader.get("audit", text="set the class"))
+    cluster.api.ok("POST", "class/set", json={"path": f"/home/{SECRET}.db", "class": "copies=2"})
+    wait_until("the action is recorded", lambda: reader.get("audit", text="ran class set class=copies=2 on inode"))
     for method, path in set(routes(cluster)) - {("DELETE", "login"), ("GET", "live")}:
         response = reader.send(method, path, params={"limit": 255})
         assert response.status_code == (200 if method == "GET" and path in FOR_READERS else 403), (method, path)
@@ -61,6 +64,26 @@ def test_a_reader_has_no_buttons_and_a_revocation_ends_the_live_page(cluster, vi
     reader.sees("was revoked")
 
 
+def test_a_change_that_cannot_be_undone_needs_yes(cluster):
+    snapshot = {"path": "/vm", "name": "asked"}
+    cluster.api.ok("POST", "snapshot/create", json=snapshot)
+    refusal = cluster.api.send("POST", "snapshot/rm", json=snapshot)
+    assert (refusal.status_code, refusal.json()["error"]["code"]) == (409, "unconfirmed")
+    refusal = cluster.snapshot_rm.attempt(*snapshot.values(), json=True)
+    assert (refusal.returncode, json.loads(refusal.stdout)["error"]["code"]) == (1, "unconfirmed")
+    effect = cluster.api.ok("POST", "snapshot/rm", json=snapshot | {"dry_run": True, "yes": True})
+    assert effect == cluster.snapshot_rm.json(*snapshot.values(), dry_run=True) and "for good" in effect["effect"]
+    cluster.api.ok("POST", "snapshot/rm", json=snapshot | {"yes": True})
+
+
+def test_a_parameter_reaches_nothing_on_the_consoles_computer(cluster):
+    assert cluster.api.send("GET", "file/du", params={"path": cluster.point}).status_code == 404
+    token = cluster.root / "token"
+    token.write_text(cluster.api.ok("POST", "token/create", json={"principal": "reader/dora"})["token"])
+    assert cluster.api.send("POST", "token/rm", json={"token": f"@{token}"}).status_code == 400
+    cluster.token_rm(f"@{token}")
+
+
 def test_schemathesis_finds_no_error(cluster, pytestconfig, tmp_path):
     (tmp_path / "openapi.json").write_text(json.dumps(cluster.api.get("openapi.json")))
     checks = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance,ignored_auth"
@@ -68,5 +91,5 @@ def test_schemathesis_finds_no_error(cluster, pytestconfig, tmp_path):
     if not pytestconfig.option.long:
         effort = ["--phases=examples,fuzzing", "--max-examples=5", "--seed=1"]
     command = [f"{sys.prefix}/bin/schemathesis", "run", "openapi.json", f"--url={cluster.api.url}", f"--checks={checks}", *effort]
-    command += [f"--header=Authorization: Bearer {cluster.api.token}", "--exclude-operation-id=sign_out"]
+    command += [f"--header=Authorization: Bearer {cluster.api.token}", f"--exclude-operation-id-regex=^sign_out$|{NOT_FUZZED}"]
     subprocess.run([*command, "--request-timeout=120", "--suppress-health-check=all"], cwd=tmp_path, check=True)

@@ -52,7 +52,7 @@ def test_the_tolerance_is_shown_and_an_unsafe_maintenance_needs_force(cluster, o
     expect(operator.row("All data").get_by_role("cell")).to_have_text(["All data", "1", "0", "0", "0"])
     operator.check("tolerance", LOOKS[1:3])
     first, second = holders(cluster)
-    cluster.api.ok("POST", f"servers/{first}/maintenance", json={"minutes": 30})
+    cluster.api.ok("POST", "disk/maintenance", json={"disk": first, "time": "30m"})
     operator.open("Servers")
     operator.follow(f"chunk/{second}")
     dialog = refused(operator, "Start maintenance", "data in copies=2 would become unreadable")
@@ -60,7 +60,7 @@ def test_the_tolerance_is_shown_and_an_unsafe_maintenance_needs_force(cluster, o
     dialog.locator("button.primary").click()
     operator.sees("It is in maintenance")
     for server in first, second:
-        cluster.api.ok("DELETE", f"servers/{server}/maintenance")
+        cluster.api.ok("POST", "disk/maintenance", json={"disk": server, "time": "off"})
 
 
 def test_a_server_is_retired_and_a_host_replaced(cluster, operator):
@@ -68,7 +68,7 @@ def test_a_server_is_retired_and_a_host_replaced(cluster, operator):
     operator.open("Servers")
     operator.follow(f"chunk/{server}")
     assert operator.act("Replace host")[:2] == ["host", "join"]
-    assert f"the successor of host {server - 100}" in [token["admits"] for token in cluster.api.get("tokens")]
+    assert f"a replacement of host {server - 100}" in [token["admits"] for token in cluster.api.get("token/ls")["tokens"]]
     refused(operator, "Retire", "still holds parts")
     operator.check("retire")
     operator.page.keyboard.press("Escape")

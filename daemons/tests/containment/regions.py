@@ -74,7 +74,7 @@ class Regions(RunningCluster):
         return self.data / region / "mount" / name
 
     def volume(self, name, region="r1"):
-        return next(one for one in self.volume_ls.json(region=region) if one["name"] == name)
+        return next(one for one in self.volume_ls.json(region=region)["volumes"] if one["name"] == name)
 
     def sync(self, name, seconds=120):
         return self.volume_sync.succeeds(name, wait=f"{seconds}s")

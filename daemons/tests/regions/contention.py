@@ -91,6 +91,6 @@ def contention(regions):
         copies = {str(path.stat().st_ino) for path in paths if ".conflict-" in path.name}
         for region, program in programs.items():
             assert program.synced <= explained, f"after {cuts}, {region} has lost {program.synced - explained}"
-            listed = {conflict["inode"] for conflict in regions.conflict_ls.json(region=region)}
+            listed = {conflict["inode"] for conflict in regions.conflict_ls.json(region=region)["conflicts"]}
             assert copies <= listed, f"after {cuts}, {region} does not list {copies - listed}"
     assert copies, "no operations have conflicted"

@@ -69,11 +69,11 @@ def returning_home(regions):
     wait_until("r1 has the new state", lambda: os.path.exists(regions.path("r1", "mirror/later")))
     regions.check_equal("mirror")
     regions.wait_for_reason("r1", "mooseng volume conflict")
-    conflicts = {one["path"]: one["kind"] for one in regions.conflict_ls.json()}
+    conflicts = {one["path"]: one["kind"] for one in regions.conflict_ls.json()["conflicts"]}
     assert conflicts == {"/mirror/unsent": "unsent", "/mirror/unsent-changes.txt": "unsent"}, conflicts
     regions.conflict_resolve.json("/mirror/unsent-changes.txt", keep="other")
     directory = regions.conflict_resolve.json("/mirror/unsent", keep="this")["saved_in"]
-    assert regions.path("r1", f".{directory}/unsent").read_bytes() == data and not regions.conflict_ls.json()
+    assert regions.path("r1", f".{directory}/unsent").read_bytes() == data and not regions.conflict_ls.json()["conflicts"]
 
 
 def lost_majority(regions):

@@ -60,7 +60,7 @@ class Federation(Cluster):
         return self.data / region / "mount" / name
 
     def volume(self, region, name):
-        return next((one for one in self.volume_ls.ask(region=region) or [] if one["name"] == f"/{name}"), {})
+        return next((one for one in (self.volume_ls.ask(region=region) or {}).get("volumes", []) if one["name"] == f"/{name}"), {})
 
     def wait_for_reason(self, region, text):
         def find():

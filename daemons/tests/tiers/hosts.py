@@ -20,7 +20,7 @@ class HostWithDisks(Host):
             self.start("chunk")
 
     def disk_states(self):
-        disks = self.cluster.disk_ls.ask() or []
+        disks = (self.cluster.disk_ls.ask() or {}).get("disks", [])
         return [disk["state"] for disk in disks if disk["host"] == self.name]
 
     def wait_for_disks(self, states):

@@ -91,7 +91,7 @@ def group_quota(cluster):
     wait_until("status counts the group", lambda: cluster.status_json()["owners_over_limit"] == 1)
     limit(cluster, group=STAFF, grace="1s")
     assert not any(as_anna("mkdir c", place) for place in (first, second))
-    assert [row["group"] for row in cluster.quota_ls.json(groups=True)] == ["root", str(STAFF)]
+    assert [row["group"] for row in cluster.quota_ls.json(groups=True)["quotas"]] == ["root", str(STAFF)]
     cluster.quota_rm(group=STAFF)
     wait_until("the quota has ended", lambda: as_anna("mkdir c", second))
 

@@ -26,7 +26,7 @@ def make_directory(cluster, name, *stages):
 
 
 def summary(cluster, name):
-    return next(one for one in cluster.class_ls.json() if one["name"] == name)
+    return next(one for one in cluster.class_ls.json()["classes"] if one["name"] == name)
 
 
 def stage_bytes(cluster, name):

@@ -104,7 +104,7 @@ fn uploaded(directory: &str, number: u64) -> String {
 /// The `slot` or the `group` of a path.
 fn locate(site: &Site, path: &str, field: &str) -> Result<u64> {
     let report = site.cluster().run(&format!("cluster slot ls /{path} --json"))?;
-    Ok(number_at(&report, &format!("/0/{field}"))? as u64)
+    Ok(number_at(&report, &format!("/slots/0/{field}"))? as u64)
 }
 
 fn is_parted(site: &Site, directory: &str, number: u64) -> Result<bool> {

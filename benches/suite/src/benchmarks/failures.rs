@@ -42,8 +42,9 @@ impl Benchmark for Failover {
     fn round(&mut self, site: &mut Site) -> Result<Vec<Figure>> {
         site.host.sleep(RECOVERY)?;
         self.create(site)?;
-        let leader = site.cluster().wait_for("the group is healthy", "cluster group ls", |groups| {
-            if groups[0]["state"] == "healthy" { groups[0]["leader"].as_u64() } else { None }
+        let leader = site.cluster().wait_for("the group is healthy", "cluster group ls", |reply| {
+            let root = &reply["groups"][0];
+            if root["state"] == "healthy" { root["leader"].as_u64() } else { None }
         })?;
         let _paused = site.cluster().pause(leader)?;
         Ok(vec![Figure::latency(time(|| self.create(site))?)])

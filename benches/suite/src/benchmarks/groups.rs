@@ -62,8 +62,8 @@ impl Benchmark for Sizing {
         let bytes_per_file = memory_bytes as f64 / self.files as f64;
         let start = Instant::now();
         site.restart_cluster()?;
-        site.cluster().wait_for("all groups are back with their files", "cluster group ls", |groups| {
-            healthy_inodes(groups).filter(|inodes| *inodes > self.files)
+        site.cluster().wait_for("all groups are back with their files", "cluster group ls", |reply| {
+            healthy_inodes(&reply["groups"]).filter(|inodes| *inodes > self.files)
         })?;
         self.create(site, FILL_STREAMS)?;
         Ok(vec![
@@ -153,7 +153,7 @@ fn write_until(path: &Path, end: &Stop) -> Result<Calls> {
 
 impl Benchmark for SlotMove {
     fn round(&mut self, site: &mut Site) -> Result<Vec<Figure>> {
-        let owner = number_at(&site.cluster().run("cluster slot ls /busy --json")?, "/0/group")? as u64;
+        let owner = number_at(&site.cluster().run("cluster slot ls /busy --json")?, "/slots/0/group")? as u64;
         let unmoved = self.move_under_load(site, owner)?;
         let moved = self.move_under_load(site, if owner == 1 { 2 } else { 1 })?;
         Ok(vec![
@@ -215,8 +215,8 @@ impl Benchmark for IdleGroups {
 }
 
 /// `None` until all groups but the first are quiescent, and their leaders are spread evenly.
-fn idle_groups_by_leader(groups: &Value) -> Option<[BTreeSet<u64>; 3]> {
-    let groups = groups.as_array()?;
+fn idle_groups_by_leader(reply: &Value) -> Option<[BTreeSet<u64>; 3]> {
+    let groups = reply["groups"].as_array()?;
     let are_idle =
         groups.get(1..)?.iter().all(|group| group["quiescent"] == true && group["state"] == "healthy");
     let led = SERVERS.map(|server| {

@@ -103,7 +103,7 @@ fn traffic(site: &Site, path: &Path) -> Result<Figure> {
             regions["links"]
                 .as_array()?
                 .iter()
-                .map(|link| link["bytes_received"].as_f64())
+                .map(|link| link["received_bytes"].as_f64())
                 .sum::<Option<f64>>()
         })
     };

@@ -6,12 +6,13 @@ use futures::FutureExt;
 use mooseng_core::env::{Address, Body, Received};
 use mooseng_core::id::GroupId;
 use mooseng_core::identity::{Claims, Role};
+use mooseng_core::sync::Mutex;
 use mooseng_machine::RealEnv;
 use mooseng_net::proto::admin::{HealthReply, admin_methods};
 use mooseng_net::proto::cluster::{ClusterClient, StatusRequest};
 use mooseng_net::proto::metalogger::{ListMetaloggersRequest, MetaloggersClient};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code, Method, decode_request};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tonic::codegen::{BoxFuture, Bytes, Service};
@@ -38,7 +39,7 @@ impl Proxy {
     }
 
     fn channel_to(&self, address: &Address) -> Channel {
-        let mut leader = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leader = self.leader.lock();
         match &*leader {
             Some(channel) if channel.address() == address => channel.clone(),
             _ => leader

@@ -1,183 +1,237 @@
-//! What operators do to servers, groups and sessions.
+//! A route for each action: GET if it only reads, and else POST. The parser of its command reads the parameters.
 
-use super::{Done, Routes, done};
-use crate::cluster::CALL_MAX;
-use crate::console::TIMEOUT;
+use crate::console::Console;
 use crate::error::{ConsoleError, Result};
 use crate::sign_in::User;
-use axum::Json;
-use axum::extract::Path;
-use mooseng_admin::stop::Stop;
-use mooseng_admin::survey::Surveyor;
-use mooseng_admin::words::long_duration;
-use mooseng_net::proto::admin::{AdminClient, EvictSessionRequest, SetRebalanceRequest};
-use mooseng_net::proto::drain::{
-    DrainClient, DrainMode, RetireChunkServerRequest, SetDrainRequest, SetMaintenanceRequest,
-};
-use mooseng_net::proto::groups::{LayoutClient, MoveLeaderRequest};
-use serde::Deserialize;
+use axum::extract::Query;
+use axum::middleware::from_fn_with_state;
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use clap::{Arg, ArgAction, ArgMatches};
+use mooseng_admin::action::{Effect, Entry, usage_line};
+use mooseng_admin::actions::ACTIONS;
+use mooseng_admin::actions::slot::SlotArgument;
+use mooseng_admin::error::AdminError;
+use mooseng_admin::path::{NsPath, PathOr};
+use mooseng_admin::value::TokenText;
+use mooseng_admin::words::escaped;
+use mooseng_core::identity::Role;
+use mooseng_core::namespace::{Name, parse_path_text};
+use serde_json::Value;
+use std::any::TypeId;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
-use utoipa::ToSchema;
-use utoipa_axum::routes;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 
-const POLL_PAUSE: Duration = Duration::from_millis(200);
+/// These flags concern only a terminal.
+const TERMINAL_ONLY: [&str; 3] = ["null", "verbose", "watch"];
+const RUN_MAX: Duration = Duration::from_secs(100);
+/// Each action has a thread. Those that only read cannot hold up a change.
+static READING: Semaphore = Semaphore::const_new(16);
+static CHANGING: Semaphore = Semaphore::const_new(16);
 
-pub(super) fn routes() -> Routes {
-    Routes::default()
-        .routes(routes!(start_drain, cancel_drain))
-        .routes(routes!(start_maintenance, end_maintenance))
-        .routes(routes!(retire))
-        .routes(routes!(start_rebalance, stop_rebalance))
-        .routes(routes!(move_leader))
-        .routes(routes!(evict))
+/// The values of each parameter.
+type Parameters = BTreeMap<String, Vec<String>>;
+
+#[derive(Clone, Copy)]
+pub(super) struct Route {
+    pub(super) action: &'static Entry,
+    pub(super) is_post: bool,
 }
 
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct Drain {
-    /// Also move parts whose slices then lie in fewer racks or on fewer hosts.
-    #[serde(default)]
-    ignore_racks: bool,
-}
-
-/// Moves all parts off a chunk server.
-#[utoipa::path(post, path = "/servers/{server}/drain", responses((status = 200, body = Done)))]
-async fn start_drain(user: User, Path(server): Path<u64>, Json(drain): Json<Drain>) -> Result<Json<Done>> {
-    let mode = if drain.ignore_racks { DrainMode::IgnoreRacks } else { DrainMode::KeepSpread };
-    call!(user.leader(), DrainClient::set_drain, SetDrainRequest { server, mode: mode.into() })?;
-    Ok(done(&user, format!("started to drain chunk server {server}")))
-}
-
-/// Stops a drain.
-#[utoipa::path(delete, path = "/servers/{server}/drain", responses((status = 200, body = Done)))]
-async fn cancel_drain(user: User, Path(server): Path<u64>) -> Result<Json<Done>> {
-    call!(user.leader(), DrainClient::set_drain, SetDrainRequest { server, mode: DrainMode::Off.into() })?;
-    Ok(done(&user, format!("cancelled the drain of chunk server {server}")))
-}
-
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct Maintenance {
-    minutes: u32,
-    /// Accept that data become unreadable while it is down.
-    #[serde(default)]
-    force: bool,
-}
-
-/// Keeps a chunk server from counting as lost for a while.
-#[utoipa::path(post, path = "/servers/{server}/maintenance", responses((status = 200, body = Done)))]
-async fn start_maintenance(
-    user: User,
-    Path(server): Path<u64>,
-    Json(body): Json<Maintenance>,
-) -> Result<Json<Done>> {
-    let duration_ms = u64::from(body.minutes) * 60_000;
-    let is_checked = !body.force && duration_ms > 0;
-    let before_ms = if is_checked { check_stop(&user, server).await? } else { 0 };
-    call!(user.leader(), DrainClient::set_maintenance, SetMaintenanceRequest { server, duration_ms })?;
-    // Of two requests at the same time, at least one now sees the other's order.
-    if is_checked && let Err(refusal) = check_stop(&user, server).await {
-        call!(
-            user.leader(),
-            DrainClient::set_maintenance,
-            SetMaintenanceRequest { server, duration_ms: before_ms }
-        )?;
-        return Err(refusal);
+pub(super) fn all() -> Vec<Route> {
+    let mut routes = Vec::new();
+    for action in ACTIONS {
+        if action.effect != Effect::Changes {
+            routes.push(Route { action, is_post: false });
+        }
+        if matches!(action.effect, Effect::Changes | Effect::ChangesWith(_)) {
+            routes.push(Route { action, is_post: true });
+        }
     }
-    Ok(done(&user, format!("put chunk server {server} in maintenance for {}", long_duration(duration_ms))))
+    routes
 }
 
-/// Fails unless the server may stop. Returns the milliseconds that are left of its maintenance.
-async fn check_stop(user: &User, server: u64) -> Result<u64> {
-    // The last survey may lack the maintenance that was ordered just before.
-    let survey = Surveyor::light(&user.console.env, CALL_MAX).survey(&user.console.servers()).await;
-    let stop = Stop { chunk_servers: vec![server], ..Stop::default() };
-    let reply = call!(user.leader(), DrainClient::check_stop, stop.request(&survey))?;
-    let why = stop.obstacles(&survey, &reply).join("; ");
-    if !why.is_empty() {
-        return Err(ConsoleError::Invalid(format!(
-            "server: {server} must not stop: {why}; wait, or force it"
-        )));
+pub(super) fn router() -> Router<Arc<Console>> {
+    all().into_iter().fold(Router::new(), |router, route| {
+        let handler = match route.is_post {
+            true => post(move |user, Json(body)| async move { route.run(user, from_body(body)?).await }),
+            false => get(move |user, Query(pairs)| route.run(user, from_query(pairs))),
+        };
+        router
+            .route(&route.path(), handler.route_layer(from_fn_with_state(route.role(), super::require_role)))
+    })
+}
+
+fn from_query(pairs: Vec<(String, String)>) -> Parameters {
+    let mut parameters = Parameters::new();
+    for (name, value) in pairs {
+        parameters.entry(name).or_default().push(value);
     }
-    let own =
-        survey.report().and_then(|report| report.chunk_servers.iter().find(|chunk| chunk.server == server));
-    Ok(own.and_then(|chunk| chunk.maintenance_ms_left).unwrap_or(0))
+    parameters
 }
 
-/// Ends a maintenance.
-#[utoipa::path(delete, path = "/servers/{server}/maintenance", responses((status = 200, body = Done)))]
-async fn end_maintenance(user: User, Path(server): Path<u64>) -> Result<Json<Done>> {
-    call!(user.leader(), DrainClient::set_maintenance, SetMaintenanceRequest { server, duration_ms: 0 })?;
-    Ok(done(&user, format!("ended the maintenance of chunk server {server}")))
+fn from_body(body: BTreeMap<String, Value>) -> Result<Parameters> {
+    let mut parameters = Parameters::new();
+    for (name, value) in body {
+        let values = match value {
+            Value::Null => Vec::new(),
+            Value::Array(values) => values,
+            value => vec![value],
+        };
+        for value in values {
+            let text = match value {
+                Value::String(text) => text,
+                Value::Bool(_) | Value::Number(_) => value.to_string(),
+                _ => {
+                    return Err(ConsoleError::Invalid(format!(
+                        "{name}: use a text, a number, true or false"
+                    )));
+                }
+            };
+            parameters.entry(name.clone()).or_default().push(text);
+        }
+    }
+    Ok(parameters)
 }
 
-/// Removes a chunk server for good. It must hold no parts, or be lost while all data can be read without it.
-#[utoipa::path(post, path = "/servers/{server}/retire", responses((status = 200, body = Done)))]
-async fn retire(user: User, Path(server): Path<u64>) -> Result<Json<Done>> {
-    call!(
-        user.leader(),
-        DrainClient::retire_chunk_server,
-        RetireChunkServerRequest { server, force: false }
-    )?;
-    Ok(done(&user, format!("retired chunk server {server}")))
+pub(super) fn parameter_name(argument: &Arg) -> String {
+    argument.get_long().unwrap_or(argument.get_id().as_str()).replace('-', "_")
 }
 
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct Rebalance {
-    /// By how much one server may stay fuller than another.
-    #[schema(minimum = 1, maximum = 100)]
-    threshold_percent: u32,
+fn names_a_file(argument: &Arg) -> bool {
+    let types = [
+        TypeId::of::<NsPath>(),
+        TypeId::of::<Name>(),
+        TypeId::of::<PathOr<u16>>(),
+        TypeId::of::<SlotArgument>(),
+    ];
+    types.iter().any(|one| argument.get_value_parser().type_id() == *one)
 }
 
-/// Moves parts from full chunk servers to emptier ones.
-#[utoipa::path(post, path = "/rebalance", responses((status = 200, body = Done)))]
-async fn start_rebalance(user: User, Json(body): Json<Rebalance>) -> Result<Json<Done>> {
-    let request = SetRebalanceRequest { threshold_percent: Some(body.threshold_percent) };
-    call!(user.leader(), AdminClient::set_rebalance, request)?;
-    Ok(done(&user, "started a rebalance"))
+/// The words for one argument on a command line.
+fn words_of(argument: &Arg, values: &[String]) -> Result<Vec<OsString>> {
+    let invalid = |remedy| ConsoleError::Invalid(format!("{}: {remedy}", parameter_name(argument)));
+    let flag = argument.get_long().map(|long| format!("--{long}"));
+    match (argument.get_action(), values) {
+        (ArgAction::SetTrue, [value]) => {
+            let is_set = value.parse::<bool>().map_err(|_| invalid("use true or false"))?;
+            return Ok(if is_set { Vec::from_iter(flag.map(OsString::from)) } else { Vec::new() });
+        }
+        (ArgAction::Append, _) | (_, [_]) => {}
+        _ => return Err(invalid("give it only once")),
+    }
+    let start = flag.map(|flag| flag + "=").unwrap_or_default();
+    let word = |value: &String| {
+        let bytes =
+            if names_a_file(argument) { parse_path_text(value) } else { Some(value.clone().into_bytes()) };
+        let bytes = bytes.ok_or_else(|| invalid("write a backslash as \\x5c"))?;
+        Ok(OsString::from_vec([start.as_bytes(), &bytes].concat()))
+    };
+    values.iter().map(word).collect()
 }
 
-/// Stops the rebalance.
-#[utoipa::path(delete, path = "/rebalance", responses((status = 200, body = Done)))]
-async fn stop_rebalance(user: User) -> Result<Json<Done>> {
-    call!(user.leader(), AdminClient::set_rebalance, SetRebalanceRequest { threshold_percent: None })?;
-    Ok(done(&user, "stopped the rebalance"))
-}
+impl Route {
+    pub(super) fn path(self) -> String {
+        format!("/{}", self.action.name.replace(' ', "/"))
+    }
 
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct NewLeader {
-    server: u64,
-}
+    pub(super) fn role(self) -> Role {
+        if self.action.effect == Effect::Shows { Role::Reader } else { Role::Operator }
+    }
 
-/// Makes a server the leader of a group.
-#[utoipa::path(post, path = "/groups/{group}/leader", responses((status = 200, body = Done)))]
-async fn move_leader(user: User, Path(group): Path<u64>, Json(body): Json<NewLeader>) -> Result<Json<Done>> {
-    let NewLeader { server } = body;
-    let mut leader = user.leader();
-    let end = user.console.env.clock().now() + TIMEOUT;
-    while call!(leader, LayoutClient::move_leader, MoveLeaderRequest { group, server })?.leader != server {
-        if user.console.env.clock().now() >= end {
-            return Err(ConsoleError::Unavailable(format!(
-                "server {server} does not lead yet; check its state"
+    pub(super) fn arguments(self) -> Vec<Arg> {
+        let changing = match self.action.effect {
+            Effect::ChangesWith(changing) if !self.is_post => changing,
+            _ => &[],
+        };
+        let is_excluded = |id| TERMINAL_ONLY.contains(&id) || changing.contains(&id);
+        let command = (self.action.command)();
+        command.get_arguments().filter(|argument| !is_excluded(argument.get_id().as_str())).cloned().collect()
+    }
+
+    /// A GET ignores unknown parameters. A POST refuses them, except `yes`.
+    fn parse(self, mut parameters: Parameters) -> Result<ArgMatches> {
+        let mut flags = Vec::new();
+        let mut positionals = vec![OsString::from("--")];
+        let mut missing = None;
+        for argument in self.arguments() {
+            let name = parameter_name(&argument);
+            match (parameters.remove(&name), argument.is_positional(), &missing) {
+                (Some(values), false, _) => flags.extend(words_of(&argument, &values)?),
+                (Some(values), true, None) => positionals.extend(words_of(&argument, &values)?),
+                (Some(_), true, Some(earlier)) => {
+                    return Err(ConsoleError::Invalid(format!("{name}: needs {earlier}")));
+                }
+                (None, true, _) => missing = Some(name),
+                (None, false, _) => {}
+            }
+        }
+        if self.is_post
+            && let Some(name) = parameters.keys().find(|name| *name != "yes")
+        {
+            return Err(ConsoleError::Invalid(format!(
+                "{name}: is unknown; /api/v1/openapi.json lists the parameters"
             )));
         }
-        sleep(POLL_PAUSE).await;
+        let command = (self.action.command)().no_binary_name(true).disable_help_flag(true);
+        command
+            .try_get_matches_from([flags, positionals].concat())
+            .map_err(|error| ConsoleError::Invalid(usage_line(&error.to_string())))
     }
-    Ok(done(&user, format!("made server {server} the leader of group {group}")))
-}
 
-/// Ends a session. Returns when its leases have expired.
-#[utoipa::path(delete, path = "/sessions/{session}", responses((status = 200, body = Done)))]
-async fn evict(user: User, Path(session): Path<u64>) -> Result<Json<Done>> {
-    let mut leader = user.leader();
-    let mut result = None;
-    // A new leader does not know of the request.
-    while call!(leader, AdminClient::evict_session, EvictSessionRequest { session })?.exists {
-        result.get_or_insert_with(|| done(&user, format!("evicted session {session}")));
-        sleep(POLL_PAUSE).await;
+    /// Readers see this text, so it has neither the name of a file nor a token.
+    fn describe(self, parameters: &Parameters) -> String {
+        let mut text = self.action.name.to_owned();
+        for argument in self.arguments() {
+            let name = parameter_name(&argument);
+            let is_private =
+                names_a_file(&argument) || argument.get_value_parser().type_id() == TypeId::of::<TokenText>();
+            if !is_private
+                && name != "yes"
+                && let Some(values) = parameters.get(&name)
+                && values != &["false"]
+            {
+                text += &format!(" {name}={}", escaped(&values.join(",")));
+            }
+        }
+        text
     }
-    result.ok_or_else(|| ConsoleError::NotFound(format!("session {session} does not exist")))
+
+    /// The thread ends its action even if the caller leaves.
+    async fn run(self, user: User, parameters: Parameters) -> Result<Json<Value>> {
+        let permit = if self.is_post { CHANGING.acquire().await } else { READING.acquire().await };
+        let runtime = Handle::current();
+        let running = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            runtime.block_on(self.execute(&user, parameters))
+        });
+        running.await.map_err(|error| ConsoleError::Unavailable(error.to_string()))?.map(Json)
+    }
+
+    async fn execute(self, user: &User, parameters: Parameters) -> Result<Value> {
+        let description = self.describe(&parameters);
+        let matches = self.parse(parameters)?;
+        let admin = user.admin();
+        let late = |_| {
+            AdminError::Unanswered(format!(
+                "this takes too long, and a part may be done; run `mooseng {}`",
+                self.action.name
+            ))
+        };
+        let result =
+            tokio::time::timeout(RUN_MAX, (self.action.run)(&admin, &matches)).await.map_err(late).flatten();
+        // An action that fails may have changed something, too.
+        if self.is_post && !matches!(result, Err(AdminError::Unconfirmed(_))) {
+            let verb = if result.is_ok() { "ran" } else { "tried" };
+            let subject =
+                admin.subject().map(|inode| format!(" on inode {}", inode.raw())).unwrap_or_default();
+            user.record(&format!("{verb} {description}{subject}"));
+        }
+        Ok(result?.reply)
+    }
 }

@@ -6,7 +6,7 @@ use crate::sign_in::User;
 use crate::tree::{path_bytes, path_text};
 use axum::Json;
 use axum::extract::Query;
-use mooseng_admin::metaloggers::{self, current};
+use mooseng_admin::metaloggers::{self, MetaloggerState, current};
 use mooseng_core::env::Address;
 use mooseng_net::proto::audit::{AuditClient, SearchAuditRequest};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code};
@@ -32,9 +32,9 @@ pub(super) fn search_routes() -> Routes {
 }
 
 /// The metaloggers with their lag, gaps and named cursors, as in `mooseng status --json`.
-#[utoipa::path(get, path = "/metaloggers", responses((status = 200, body = Vec<Object>)))]
-async fn list_metaloggers(user: User) -> Json<Vec<Value>> {
-    Json(metaloggers::to_json(&user.console.cluster.recent(user.console.now_ms()).await.report))
+#[utoipa::path(get, path = "/metaloggers", responses((status = 200, body = Vec<MetaloggerState>)))]
+async fn list_metaloggers(user: User) -> Json<Vec<MetaloggerState>> {
+    Json(metaloggers::states(&user.console.cluster.recent(user.console.now_ms()).await.report))
 }
 
 #[derive(Deserialize, IntoParams)]

@@ -1,6 +1,6 @@
 //! The results of `mooseng bench`, and runs in the configured directory. Targets are paths, so readers see none of it.
 
-use super::{Done, Routes, done};
+use super::{Routes, done};
 use crate::console::lock;
 use crate::error::{ConsoleError, Result};
 use crate::sign_in::User;
@@ -9,13 +9,15 @@ use axum::extract::{DefaultBodyLimit, Query};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use mooseng_admin::action::Done;
+use mooseng_core::sync::Mutex;
 use mooseng_machine::LogLevel;
 use mooseng_suite::{
     BenchmarkInfo, BenchmarkKind, Comparison, Database, ExportFormat, History, HistoryFilter, Job, Profile,
     Progress, Request, Run, RunInfo, Stop,
 };
 use serde::{Deserialize, Serialize};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OnceCell;
 use utoipa::{IntoParams, ToSchema};

@@ -1,20 +1,19 @@
 //! The namespace: names, totals and the places of parts, but never contents.
 
 use super::Routes;
-use super::quotas::Limits;
-use crate::console::TIMEOUT;
 use crate::error::{ConsoleError, Result};
-use crate::forecast::parse_class;
 use crate::sign_in::User;
-use crate::tree::{Tree, path_text, unexpected};
+use crate::tree::{path_names, path_text};
 use axum::Json;
 use axum::extract::Query;
 use futures::{StreamExt, stream};
+use mooseng_admin::namespace::{Namespace, attr_of, unexpected_reply};
+use mooseng_admin::path::NsPath;
 use mooseng_admin::paths::{Links, paths_of};
 use mooseng_core::class::Classes;
+use mooseng_core::history::Retention;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{self, Answer, Attr, FileKind};
-use mooseng_net::proto::admin::{AdminClient, FileFilter, FindFilesRequest, SliceKind};
+use mooseng_core::namespace::{self, Answer, Attr, FileKind, Quota, QuotaLimits, Totals};
 use mooseng_net::proto::drain::{DrainClient, FindDamageRequest};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -23,15 +22,10 @@ use utoipa_axum::routes;
 
 const QUERIES_IN_FLIGHT: usize = 32;
 const SLICES_MAX: usize = 200;
-const FOUND_MAX: usize = 500;
 const INODES_MAX: usize = 100;
 
 pub(super) fn routes() -> Routes {
-    Routes::default().routes(routes!(browse)).routes(routes!(find)).routes(routes!(paths))
-}
-
-pub(super) async fn open(user: &User) -> Result<Tree> {
-    Tree::open(&user.sign_in.env, user.console.servers(), TIMEOUT).await
+    Routes::default().routes(routes!(browse)).routes(routes!(paths))
 }
 
 #[derive(Serialize, ToSchema)]
@@ -93,7 +87,7 @@ struct Place {
     cookie: Option<u64>,
 }
 
-pub(super) fn kind_name(kind: FileKind) -> &'static str {
+fn kind_name(kind: FileKind) -> &'static str {
     match kind {
         FileKind::Directory => "directory",
         FileKind::Regular => "file",
@@ -102,9 +96,20 @@ pub(super) fn kind_name(kind: FileKind) -> &'static str {
     }
 }
 
-async fn describe(tree: &Tree, classes: &Classes, name: String, inode: InodeId) -> Result<Entry> {
-    let attr = tree.attr(namespace::Query::GetAttr { inode }).await?;
-    let usage = if attr.kind == FileKind::Directory { Some(tree.usage(inode).await?) } else { None };
+async fn query(tree: &Namespace, query: namespace::Query) -> Result<Answer> {
+    Ok(tree.session.query(&query).await?.outcome?)
+}
+
+async fn usage_of(tree: &Namespace, directory: InodeId) -> Result<(Totals, Option<Quota>, Retention)> {
+    match query(tree, namespace::Query::Usage { directory }).await? {
+        Answer::Usage { totals, quota, retention } => Ok((totals, quota, retention)),
+        other => Err(unexpected_reply(&other).into()),
+    }
+}
+
+async fn describe(tree: &Namespace, classes: &Classes, name: String, inode: InodeId) -> Result<Entry> {
+    let attr = attr_of(query(tree, namespace::Query::GetAttr { inode }).await?)?;
+    let usage = if attr.kind == FileKind::Directory { Some(usage_of(tree, inode).await?) } else { None };
     let quota = usage.and_then(|(_, quota, _)| quota).map(|quota| Limits::from(quota.limits));
     Ok(Entry {
         name,
@@ -122,15 +127,16 @@ async fn describe(tree: &Tree, classes: &Classes, name: String, inode: InodeId) 
 }
 
 /// Also returns whether there may be more.
-async fn first_slices(user: &User, tree: &Tree, attr: Attr) -> Result<(Vec<FileSlice>, bool)> {
+async fn first_slices(user: &User, tree: &Namespace, attr: Attr) -> Result<(Vec<FileSlice>, bool)> {
     let mut all = BTreeMap::new();
     let mut offset = 0;
     for _ in 0..SLICES_MAX {
         if offset >= attr.size || all.len() >= SLICES_MAX {
             break;
         }
-        let query = namespace::Query::Map { inode: attr.inode, offset, length: attr.size - offset };
-        let Answer::Map { slices, end, .. } = tree.query(query).await? else { return Err(unexpected()) };
+        let map = namespace::Query::Map { inode: attr.inode, offset, length: attr.size - offset };
+        let answer = query(tree, map).await?;
+        let Answer::Map { slices, end, .. } = answer else { return Err(unexpected_reply(&answer).into()) };
         all.extend(slices.into_iter().map(|slice| (slice.stored_id().raw(), slice)));
         offset = end;
     }
@@ -153,8 +159,9 @@ async fn first_slices(user: &User, tree: &Tree, attr: Attr) -> Result<(Vec<FileS
     Ok((slices.collect(), offset < attr.size || all.len() > SLICES_MAX))
 }
 
-async fn list(user: &User, tree: &Tree, place: Place) -> Result<Listing> {
-    let attr = tree.find(&place.path).await?;
+async fn list(user: &User, tree: &Namespace, place: Place) -> Result<Listing> {
+    let path = NsPath::new(path_names(&place.path)?);
+    let attr = tree.find(&path).await?;
     let classes = &mooseng_net::classes::list(&mut user.leader()).await?;
     let entry = describe(tree, classes, place.path, attr.inode).await?;
     let mut listing =
@@ -162,8 +169,8 @@ async fn list(user: &User, tree: &Tree, place: Place) -> Result<Listing> {
     if attr.kind == FileKind::Regular {
         (listing.slices, listing.more_slices) = first_slices(user, tree, attr).await?;
     } else if attr.kind == FileKind::Directory {
-        let (entries, next) = tree.page(attr.inode, place.cookie.unwrap_or(0)).await?;
-        listing.next = next.map(|cookie| cookie.to_string());
+        let (entries, is_last) = tree.page(&path, attr.inode, place.cookie.unwrap_or(0)).await?;
+        listing.next = if is_last { None } else { entries.last().map(|last| last.cookie.to_string()) };
         let queries = stream::iter(entries)
             .map(|entry| describe(tree, classes, path_text(entry.name.as_bytes()), entry.inode));
         let mut results = queries.buffered(QUERIES_IN_FLIGHT);
@@ -181,56 +188,10 @@ async fn list(user: &User, tree: &Tree, place: Place) -> Result<Listing> {
 /// A directory with its entries, or a file with its slices.
 #[utoipa::path(get, path = "/files", params(Place), responses((status = 200, body = Listing)))]
 async fn browse(user: User, Query(place): Query<Place>) -> Result<Json<Listing>> {
-    let tree = open(&user).await?;
-    let listing = list(&user, &tree, place).await;
-    tree.close().await;
+    let admin = user.admin();
+    let listing = list(&user, &admin.namespace().await?, place).await;
+    admin.close().await;
     listing.map(Json)
-}
-
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-struct Search {
-    /// `unreadable`, `at-risk`, `incomplete`, or a storage class together with `losses`.
-    #[param(example = "at-risk")]
-    filter: String,
-    /// How many more parts the slices can lose.
-    losses: Option<i8>,
-}
-
-#[derive(Default, Serialize, ToSchema)]
-struct Found {
-    paths: Vec<String>,
-    /// If false, the search has ended early.
-    complete: bool,
-}
-
-/// The files that have a slice in some state.
-#[utoipa::path(get, path = "/files/find", params(Search), responses((status = 200, body = Found)))]
-async fn find(user: User, Query(search): Query<Search>) -> Result<Json<Found>> {
-    let (filter, kind) = match (search.filter.as_str(), search.losses) {
-        ("unreadable", _) => (FileFilter::Unreadable, None),
-        ("at-risk", _) => (FileFilter::AtRisk, None),
-        ("incomplete", _) => (FileFilter::Incomplete, None),
-        (class, Some(losses)) => (
-            FileFilter::Kind,
-            Some(SliceKind { class: parse_class(class)?.to_raw(), bearable_losses: losses.into() }),
-        ),
-        _ => return Err(ConsoleError::Invalid("filter: use unreadable, at-risk or incomplete".to_owned())),
-    };
-    let mut request = FindFilesRequest { filter: filter.into(), kind, from: None };
-    let mut leader = user.leader();
-    let mut found = Found::default();
-    let mut has_skipped = false;
-    let end = user.console.env.clock().now() + TIMEOUT;
-    while !found.complete && found.paths.len() < FOUND_MAX && user.console.env.clock().now() < end {
-        let reply = call!(leader, AdminClient::find_files, request)?;
-        found.paths.extend(reply.paths.iter().map(|path| path_text(path)));
-        found.complete = reply.next.is_none();
-        has_skipped |= reply.skipped > 0;
-        request.from = reply.next;
-    }
-    found.complete &= !has_skipped;
-    Ok(Json(found))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -248,4 +209,27 @@ async fn paths(user: User, Query(wanted): Query<Inodes>) -> Result<Json<BTreeMap
     Ok(Json(
         paths.filter_map(|(inode, paths)| Some((inode.to_string(), path_text(paths.first()?)))).collect(),
     ))
+}
+
+/// A limit that is absent or null does not apply.
+#[derive(Serialize, ToSchema)]
+struct Limits {
+    bytes: Option<u64>,
+    soft_bytes: Option<u64>,
+    inodes: Option<u64>,
+    soft_inodes: Option<u64>,
+    /// How long a soft limit may be exceeded.
+    grace_seconds: u32,
+}
+
+impl From<QuotaLimits> for Limits {
+    fn from(QuotaLimits { bytes, inodes, grace_seconds }: QuotaLimits) -> Self {
+        Self {
+            bytes: bytes.hard,
+            soft_bytes: bytes.soft,
+            inodes: inodes.hard,
+            soft_inodes: inodes.soft,
+            grace_seconds,
+        }
+    }
 }

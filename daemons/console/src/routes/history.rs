@@ -119,8 +119,8 @@ async fn traces(user: User, Query(filter): Query<TraceFilter>) -> Result<Json<Ve
     user.console.store.traces(&filter).await.map(Json)
 }
 
-/// When the chunk servers will be full.
-#[utoipa::path(get, path = "/capacity", params(CapacityPlan), responses((status = 200, body = Capacity)))]
+/// When the chunk servers will be full: the same as `mooseng cluster capacity --json`.
+#[utoipa::path(get, path = "/cluster/capacity", params(CapacityPlan), responses((status = 200, body = Capacity)))]
 async fn capacity(user: User, Query(plan): Query<CapacityPlan>) -> Result<Json<Capacity>> {
     user.console.capacity(&plan).await.map(Json)
 }

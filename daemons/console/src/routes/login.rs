@@ -1,11 +1,12 @@
 //! Signing in and out.
 
-use super::{Done, Routes, done};
+use super::{Routes, done};
 use crate::console::Console;
 use crate::error::Result;
 use crate::sign_in::{User, redeem};
 use axum::Json;
 use axum::extract::State;
+use mooseng_admin::action::Done;
 use mooseng_core::identity::Role;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;

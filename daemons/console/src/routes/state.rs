@@ -3,6 +3,7 @@
 use super::Routes;
 use crate::console::lock;
 use crate::error::{ConsoleError, Result};
+use crate::service::{self, Top};
 use crate::sign_in::User;
 use crate::views::groups::Group;
 use crate::views::servers::Server;
@@ -13,9 +14,6 @@ use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::response::Response;
 use futures::future::select;
 use futures::{SinkExt, StreamExt};
-use mooseng_admin::json;
-use mooseng_admin::verdict::Verdict;
-use serde_json::Value;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -28,20 +26,13 @@ const INCOMING_BYTES_MAX: usize = 1_024;
 
 pub(super) fn routes() -> Routes {
     Routes::default()
-        .routes(routes!(status))
+        .routes(routes!(top))
         .routes(routes!(servers))
         .routes(routes!(groups))
         .routes(routes!(slots))
         .routes(routes!(slices))
         .routes(routes!(sessions))
         .routes(routes!(live))
-}
-
-/// The output of `mooseng status --json`, as a reader gets it.
-#[utoipa::path(get, path = "/status", responses((status = 200, body = Object)))]
-async fn status(user: User) -> Json<Value> {
-    let view = user.console.cluster.recent(user.console.now_ms()).await;
-    Json(json::report(&view.survey, &Verdict::of(&view.survey)))
 }
 
 /// All metadata and chunk servers, with their load.
@@ -107,4 +98,10 @@ async fn send_changes(user: &User, socket: WebSocket) {
         }
     };
     select(pin!(closed), pin!(sending)).await;
+}
+
+/// The same as `mooseng cluster top --json`.
+#[utoipa::path(get, path = "/cluster/top", responses((status = 200, body = Top)))]
+async fn top(user: User) -> Json<Top> {
+    Json(service::top(&*user.console.recent_snapshot().await))
 }

@@ -1,8 +1,11 @@
 //! The redundancy of the stored data. Pure.
 
-use super::classes::{self, Class};
 use crate::forecast::Kept;
+use mooseng_admin::buckets::BucketUse;
+use mooseng_admin::classes::{self, Class};
 use mooseng_admin::history;
+use mooseng_admin::keys::Keys;
+use mooseng_admin::metaloggers::RestorePoints;
 use mooseng_core::class::StorageClass;
 use mooseng_net::proto::admin::LeaderReport;
 use serde::Serialize;
@@ -30,21 +33,18 @@ pub(crate) struct Slices {
     /// A pool that is full or too small, or rewrites without progress.
     class_warnings: Vec<String>,
     /// As in `mooseng status --json`.
-    #[schema(value_type = Vec<Object>)]
-    buckets: Vec<serde_json::Value>,
+    buckets: Vec<BucketUse>,
     /// The time of the last complete backup.
     backup_ms: Option<i64>,
     backup_running: bool,
     /// The restore points, as in `mooseng status --json`.
-    #[schema(value_type = Object)]
-    points: serde_json::Value,
+    points: RestorePoints,
     /// Null while a group does not answer.
     kept: Option<Kept>,
     /// An early purge of the trash, a missed schedule, or a sweep that is behind.
     history_warnings: Vec<String>,
     /// The output of `mooseng security key ls --json`. Null if the cluster has never had a key.
-    #[schema(value_type = Option<Object>)]
-    keys: Option<serde_json::Value>,
+    keys: Option<Keys>,
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -85,14 +85,14 @@ pub(crate) fn of(report: &LeaderReport) -> Slices {
         bytes: total(report.bytes),
         dead_bytes: total(report.bytes_dead),
         kinds: kinds.collect(),
-        classes: classes::list(report),
-        buckets: mooseng_admin::buckets::to_json(report),
+        classes: classes::complete_summaries(report).map(classes::list),
+        buckets: mooseng_admin::buckets::list(report),
         class_warnings: mooseng_admin::classes::warnings(report).into_iter().map(|(_, text)| text).collect(),
         backup_ms: backup.filter(|backup| backup.index != 0).map(|backup| backup.time / 1_000_000),
         backup_running: backup.is_some_and(|backup| backup.running),
-        points: mooseng_admin::metaloggers::points_json(report),
+        points: RestorePoints::of(report),
         kept: Kept::of(report),
-        keys: report.keys.as_ref().map(mooseng_admin::keys::to_json),
+        keys: report.keys.as_ref().map(Keys::of),
         history_warnings: history::warnings(report).into_iter().map(|warning| warning.text).collect(),
     }
 }

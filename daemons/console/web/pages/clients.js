@@ -32,7 +32,7 @@ function sessions() {
   ], (row) => row.session);
 }
 
-function exportTable(rows) {
+function exportTable({ exports: rows }) {
   if (!rows.length) return empty("An export lets one client mount one directory. `mooseng export create NAME PATH` creates one.");
   return table("exports", rows, [
     { name: "Name", value: (row) => row.name },
@@ -43,12 +43,12 @@ function exportTable(rows) {
   ], (row) => row.principal);
 }
 
-function tokenTable(rows) {
+function tokenTable({ tokens: rows }) {
   if (!rows.length) return empty("No token waits to be used. `mooseng token create reader/NAME` creates one.");
   return table("tokens", rows, [
     { name: "Admits", kind: "wide", value: (row) => row.admits },
     { name: "Uses left", format: number, value: (row) => row.uses_left },
-    { name: "Expires", format: dateTime, value: (row) => row.expires_ms },
+    { name: "Expires", format: dateTime, value: (row) => Date.parse(row.expires) },
     ...actionColumn((row) => action("Revoke", () => revokeToken(row))),
   ], (row) => row.id);
 }
@@ -57,6 +57,6 @@ export default () => fromLeader(
   state.user.operator && parameter("session") && sessionHoldings(parameter("session")),
   card("Sessions", ["the busiest first", choice("Kind", "show", KINDS), filter("Host, principal or address")], sessions()),
   state.user.operator && state.live.health.leaderless_since_ms == null && [
-    card("Exports", action("Grant access", () => grant("/")), loaded(resource("exports"), exportTable)),
-    card("Tokens", action("Add a user", addUser), loaded(resource("tokens"), tokenTable)),
+    card("Exports", action("Grant access", () => grant("/")), loaded(resource("export/ls"), exportTable)),
+    card("Tokens", action("Add a user", addUser), loaded(resource("token/ls"), tokenTable)),
   ]);

@@ -40,7 +40,7 @@ function matrix({ kinds, counted }) {
 function stages({ classes }) {
   const rows = classes?.flatMap((of) => of.stages.map((stage, index) => ({ ...stage, of: index ? null : of })));
   const sized = (name, bytes) => ({ name, kind: "number", cell: (row) => size(bytes(row)) });
-  const terms = ({ since, key }) => [since === "read" && " since read", key && ` with key ${key}`];
+  const terms = ({ age_from, key }) => [age_from === "read" && " since read", key && ` with key ${key}`];
   return card("Classes and stages", action("Define a class", () => defineClass()), !rows ? empty("Unknown while a group is silent.") : table("stages", rows, [
     { name: "Class", cell: ({ of }) => of && [h("b", of.name), h("small.muted", terms(of))] },
     { name: "Stage", kind: "wide", cell: (row) => row.stage ?? "no longer defined" },
@@ -48,7 +48,7 @@ function stages({ classes }) {
     { name: "Compression", kind: "number", cell: (row) => (row.stored_bytes ? `${(row.bytes / row.stored_bytes).toFixed(1)}x` : "–") },
     sized("Due", (row) => row.due_bytes),
     sized("Misplaced", (row) => row.of?.misplaced_bytes),
-    ...actionColumn(({ of }) => of?.since && action("Change", () => defineClass(of))),
+    ...actionColumn(({ of }) => of?.age_from && action("Change", () => defineClass(of))),
   ]));
 }
 
@@ -67,7 +67,7 @@ function buckets({ buckets: all }) {
 }
 
 function pools() {
-  const all = resource("capacity", {}, 60).value?.pools ?? [];
+  const all = resource("cluster/capacity", {}, 60).value?.pools ?? [];
   return all.length > 1 && card("Pools", "the disks with each label", table("pools", all, [
     { name: "Label", value: (row) => row.label },
     { name: "Used", kind: "wide", cell: (row) => [`${size(row.used_bytes)} of ${size(row.total_bytes)}`, fullness(row.used_bytes / row.total_bytes)] },
@@ -140,11 +140,11 @@ function forecast({ history, growth_bytes_per_day: growth, full_at, planned_full
 }
 
 function space() {
-  const plan = resource("capacity", {}, 60).value?.growth_bytes_per_day != null && [
+  const plan = resource("cluster/capacity", {}, 60).value?.growth_bytes_per_day != null && [
     filter("Add disks, such as 2x16TiB", "add"),
     choice("Class of new data", "class", [["", "Classes as they are"], ...CLASSES.map((name) => [name, `New data as ${name}`])]),
   ];
-  return card("Space", plan, loaded(resource("capacity", { add_bytes: parseSize(parameter("add")), class: parameter("class") }, 60), forecast));
+  return card("Space", plan, loaded(resource("cluster/capacity", { add_bytes: parseSize(parameter("add")), class: parameter("class") }, 60), forecast));
 }
 
 export default function data() {

@@ -11,6 +11,7 @@ import { trash, trashFigure } from "../trash.js";
 import { action, actionColumn, anchor, badge, card, empty, entryName, figure, fullness, loaded, notice, serverLevel, table } from "../widgets.js";
 
 const TILES_MAX = 30;
+const OWNERS_MAX = 20000;
 /** Smaller entries share one tile. */
 const TILE_SHARE_MIN = 0.015;
 const SEARCHES = { unreadable: "Unreadable files", "at-risk": "Files at risk", incomplete: "Files that lack a part" };
@@ -105,27 +106,35 @@ function browser(path) {
 }
 
 function search(filter, losses) {
-  const found = resource("files/find", { filter, losses });
+  const found = resource("file/find", Object.hasOwn(SEARCHES, filter) ? { [filter.replace("-", "_")]: true } : { class: filter, losses });
   const condition = losses < 0 ? "are unreadable" : `can lose ${count(+losses, "more part")}`;
   const title = Object.hasOwn(SEARCHES, filter) ? SEARCHES[filter] : `Files with ${filter} slices that ${condition}`;
-  return card(title, found.value && count(found.value.paths.length, "file"), loaded(found, ({ paths, complete }) => [
+  return card(title, found.value && count(found.value.items.length, "file"), loaded(found, ({ items, complete }) => [
     !complete && h(".body", notice("info", "there may be more; `mooseng file find` lists all files that are in danger")),
-    paths.length ? table("paths", paths, [{ name: "Path", kind: "wide", cell: (path) => anchor("/files", { path }, path) }]) : empty("None found."),
+    items.length ? table("paths", items, [{ name: "Path", kind: "wide", cell: ({ path }) => anchor("/files", { path }, path) }]) : empty("None found."),
   ]));
 }
 
+/** In the form that a directory's entry has. */
+const ownerRow = ({ user, id, bytes, inodes, grace_seconds }) => ({
+  kind: user == null ? "group" : "user", id, bytes: bytes.used, inodes: inodes.used,
+  quota: { bytes: bytes.hard, soft_bytes: bytes.soft, inodes: inodes.hard, soft_inodes: inodes.soft, grace_seconds },
+  grace_end: [bytes.grace_end, inodes.grace_end].filter(Boolean).toSorted()[0],
+});
+
 function owners() {
+  const listing = resource("quota/ls", { users: true, groups: true, limit: OWNERS_MAX }, 10);
   const columns = (name, field, format) => [
     { name, format, value: (row) => row[field] },
     { name: `${name}: soft limit`, format, value: (row) => row.quota?.[`soft_${field}`] },
     { name: `${name}: hard limit`, format, value: (row) => row.quota?.[field] },
   ];
   const isFull = (row) => ["bytes", "inodes"].some((field) => row[field] >= (row.quota?.[field] ?? Infinity));
-  const mark = (row) => (isFull(row) ? badge("error", "full") : row.grace_end_ms && badge("warning", `grace until ${date(row.grace_end_ms)}`));
-  return card("Users and groups", "without volumes, the trash and snapshots", loaded(resource("owners", {}, 10), ({ owners, partial, more }) => [
+  const mark = (row) => (isFull(row) ? badge("error", "full") : row.grace_end && badge("warning", `grace until ${date(Date.parse(row.grace_end))}`));
+  return card("Users and groups", "without volumes, the trash and snapshots", loaded(listing, ({ quotas, partial }) => [
     partial && h(".body", notice("warning", "a metadata group does not answer, so the use may be too low")),
-    more && h(".body", notice("info", "there may be more; `mooseng quota ls --users --groups` lists all")),
-    table("owners", owners.toSorted((one, other) => other.bytes - one.bytes), [
+    quotas.length === OWNERS_MAX && h(".body", notice("info", "there may be more; `mooseng quota ls --users --groups` lists all")),
+    table("owners", quotas.map(ownerRow).toSorted((one, other) => other.bytes - one.bytes), [
       { name: "Owner", kind: "wide", value: (row) => row.id, cell: (row) => [`${row.kind} ${row.id} `, mark(row)] },
       ...columns("Size", "bytes", size),
       ...columns("Inodes", "inodes", number),

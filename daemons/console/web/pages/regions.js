@@ -32,7 +32,8 @@ const resolve = ({ inode, kind, path, other_path }) =>
     fields: menu("keep", "Decision", Object.entries(KINDS[kind][1])),
     verb: "Resolve",
     command: ({ keep }) => `volume conflict resolve ${quoted(path)} --keep ${keep}`,
-    call: ({ keep }) => ["POST", "conflicts/resolve", { inode, keep }],
+    call: ({ keep }) => ["volume/conflict/resolve", { path, inode, keep }],
+    then: () => toast("The conflict is resolved"),
   });
 
 function ring({ ring, region, links }) {
@@ -52,8 +53,8 @@ const linkTable = (rows) =>
     { name: "State", cell: (row) => (row.up ? badge("healthy", "up") : badge("warning", "silent")) },
     { name: "Lag", format: duration, value: (row) => seconds(row.lag_ms, 1e3) },
     { name: "Round trip", format: duration, value: (row) => seconds(row.round_trip_us, 1e6) },
-    { name: "Sent", format: size, value: (row) => row.bytes_sent },
-    { name: "Received", format: size, value: (row) => row.bytes_received },
+    { name: "Sent", format: size, value: (row) => row.sent_bytes },
+    { name: "Received", format: size, value: (row) => row.received_bytes },
   ], (row) => row.region);
 
 const lag = ({ region, changes, bytes }) => h("span.chip", `${region}: ${changes ? `${count(changes, "change")}, ${size(bytes)}` : "current"}`);
@@ -69,12 +70,12 @@ const volumeTable = (rows) =>
     { name: "Conflicts", format: number, value: (row) => row.conflicts },
   ], (row) => row.volume);
 
-function conflictTable(rows) {
+function conflictTable({ conflicts: rows }) {
   if (!rows.length) return empty("There is no conflict.");
   return table("conflicts", rows, [
     { name: "Path", kind: "wide", value: (row) => row.path },
     { name: "Cause", value: (row) => KINDS[row.kind][0] },
-    { name: "Time", format: dateTime, value: (row) => row.time_ms },
+    { name: "Time", format: dateTime, value: (row) => Date.parse(row.time) },
     ...actionColumn((row) => action("Resolve", () => resolve(row))),
   ], (row) => row.inode);
 }
@@ -83,7 +84,7 @@ export default function regions() {
   const { regions, health } = state.live;
   if (!regions) return fromLeader(health.leaderless_since_ms == null && empty("This cluster is in no federation. `mooseng region init NAME` begins one."));
   const reasons = health.reasons.filter(({ topic }) => topic === "regions");
-  const paths = (state.user.operator && resource("volumes/paths", {}, 10).value) || {};
+  const paths = Object.fromEntries(((state.user.operator && resource("volume/ls", {}, 10).value?.volumes) || []).map(({ volume, name }) => [volume, name]));
   const volumes = regions.volumes.map((row) => ({ ...row, name: paths[row.volume] ?? row.name }));
   return [
     reasons.length > 0 && h(".notices", reasons.slice(0, 5).map(({ level, text }) => notice(level.toLowerCase(), text))),
@@ -91,6 +92,6 @@ export default function regions() {
       card("Ring", "changes travel clockwise", ring(regions)),
       card("Links", count(regions.gateways.length, "gateway"), regions.links.length ? linkTable(regions.links) : empty("`mooseng token create region` invites a region."))),
     card("Volumes", null, volumes.length ? volumeTable(volumes) : empty("`mooseng volume create PATH` creates one.")),
-    state.user.operator && card("Conflicts", "the first 1,000", loaded(resource("conflicts", {}, 10), conflictTable)),
+    state.user.operator && card("Conflicts", "the first 1,000", loaded(resource("volume/conflict/ls", { limit: 1000 }, 10), conflictTable)),
   ];
 }

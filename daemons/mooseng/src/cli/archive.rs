@@ -1,16 +1,16 @@
 //! Lists or verifies the archive of a metalogger. It needs no cluster.
 
-use super::failure::{CliError, EXIT_ERROR, EXIT_WARNING};
-use super::output::{count, escaped, print_line, table};
+use super::failure::CliError;
+use super::output::{count, escaped, print_json, print_line, table};
 use super::process::run_main;
-
+use mooseng_admin::error::{EXIT_ERROR, EXIT_WARNING};
 use mooseng_core::env::Env;
 use mooseng_machine::RealEnv;
 use mooseng_machine::calendar::utc;
 use mooseng_meta_logger::archive::FileKind;
 use mooseng_meta_logger::restore::{self, Listing, RestoreError};
 use mooseng_meta_logger::verify::{self, Verdict};
-use serde_json::{Value, json};
+use serde::Serialize;
 use std::path::Path;
 
 pub(super) fn verify(directory: &Path, is_json: bool) -> Result<(), CliError> {
@@ -20,7 +20,7 @@ pub(super) fn verify(directory: &Path, is_json: bool) -> Result<(), CliError> {
 pub(super) fn list(directory: &Path, is_json: bool) -> Result<(), CliError> {
     let listing = read(directory, restore::list)?;
     match is_json {
-        true => print_line(format_args!("{:#}", to_json(&listing))),
+        true => print_json(&Contents::of(&listing)),
         false => lines(&listing).iter().try_for_each(print_line),
     }
 }
@@ -58,37 +58,18 @@ fn lines(listing: &Listing) -> Vec<String> {
     lines
 }
 
-fn to_json(listing: &Listing) -> Value {
-    let points = listing.points.iter().map(|listed| {
-        json!({ "time": utc(listed.point.time), "generation": listed.generation, "number": listed.number })
-    });
-    let backups = listing.backups.iter().map(|backup| {
-        let file = FileKind::Backup.path(backup.number);
-        json!({ "time": utc(backup.time()), "generation": backup.info.generation, "file": file })
-    });
-    let gaps = listing.gaps.iter().map(|gap| json!({ "time": utc(gap.time), "reason": gap.reason }));
-    json!({
-        "points": points.collect::<Value>(),
-        "backups": backups.collect::<Value>(),
-        "gaps": gaps.collect::<Value>(),
-        "end": listing.end.map(utc),
-        "defects": listing.defects,
-    })
-}
-
 fn print_verdict(verdict: &Verdict, is_json: bool) -> Result<(), CliError> {
     let Verdict { files, entries, points, gaps, problems, warnings, end } = verdict;
     if is_json {
-        let value = json!({
-            "files": files,
-            "entries": entries,
-            "points": points,
-            "gaps": gaps,
-            "end": end.map(utc),
-            "problems": problems,
-            "warnings": warnings,
-        });
-        print_line(format_args!("{value:#}"))?;
+        print_json(&Verification {
+            files: *files,
+            entries: *entries,
+            points: *points,
+            gaps: *gaps,
+            end: end.map(utc),
+            problems: problems.clone(),
+            warnings: warnings.clone(),
+        })?;
     } else {
         print_line(if problems.is_empty() { "INTACT" } else { "DAMAGED" })?;
         print_line(format_args!(
@@ -109,4 +90,70 @@ fn print_verdict(verdict: &Verdict, is_json: bool) -> Result<(), CliError> {
         (true, false) => Err(CliError::Reported { exit_code: EXIT_WARNING }),
         (false, _) => Err(CliError::Reported { exit_code: EXIT_ERROR }),
     }
+}
+
+#[derive(Serialize)]
+struct Contents {
+    points: Vec<Point>,
+    backups: Vec<Backup>,
+    gaps: Vec<Gap>,
+    end: Option<String>,
+    defects: Vec<String>,
+}
+
+impl Contents {
+    fn of(listing: &Listing) -> Self {
+        let points = listing.points.iter().map(|listed| Point {
+            time: utc(listed.point.time),
+            generation: listed.generation,
+            number: listed.number,
+        });
+        let backups = listing.backups.iter().map(|backup| Backup {
+            time: utc(backup.time()),
+            generation: backup.info.generation,
+            file: FileKind::Backup.path(backup.number),
+        });
+        Self {
+            points: points.collect(),
+            backups: backups.collect(),
+            gaps: listing
+                .gaps
+                .iter()
+                .map(|gap| Gap { time: utc(gap.time), reason: gap.reason.clone() })
+                .collect(),
+            end: listing.end.map(utc),
+            defects: listing.defects.clone(),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Point {
+    time: String,
+    generation: u64,
+    number: u64,
+}
+
+#[derive(Serialize)]
+struct Backup {
+    time: String,
+    generation: u64,
+    file: String,
+}
+
+#[derive(Serialize)]
+struct Gap {
+    time: String,
+    reason: String,
+}
+
+#[derive(Serialize)]
+struct Verification {
+    files: u64,
+    entries: u64,
+    points: u64,
+    gaps: u64,
+    end: Option<String>,
+    problems: Vec<String>,
+    warnings: Vec<String>,
 }

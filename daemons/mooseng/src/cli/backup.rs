@@ -3,15 +3,15 @@
 pub(super) mod held;
 mod target;
 
-use super::archive;
-use super::client::{self, ClientSettings, run_client};
+use super::client::{self, run_client};
 use super::failure::CliError;
-use super::leader::Leader;
-use super::master_keys;
-use super::node::report;
-use super::output::{count, escaped, human_size, print_line};
+use super::output::{count, escaped, human_size, print_json, print_line};
 use super::restore::plan::advise;
+use super::{archive, master_keys};
 use clap::{ArgMatches, Args};
+use mooseng_admin::actions::host::chunk_servers::report;
+use mooseng_admin::context::ClientSettings;
+use mooseng_admin::leader::Leader;
 use mooseng_core::id::ClusterId;
 use mooseng_core::time::WallTime;
 use mooseng_machine::RealEnv;
@@ -20,7 +20,8 @@ use mooseng_meta_server::backup::{self, BackupError, LeaderClient, file};
 use mooseng_meta_state::{CrossCheck, State, check};
 use mooseng_net::proto::backup::ImageInfo;
 use mooseng_net::rpc::{ChannelConfig, Channels};
-use serde_json::json;
+use serde::Serialize;
+
 use std::fmt::Display;
 use std::fs::File;
 use std::io::BufReader;
@@ -93,7 +94,7 @@ pub(super) fn verify(matches: &ArgMatches) -> Result<(), CliError> {
 pub(super) fn create(matches: &ArgMatches) -> Result<(), CliError> {
     let options: CreateOptions = client::parse(matches)?;
     let path = &options.file;
-    let (settings, mut target) = (ClientSettings::read(matches)?, FileTarget::create(path)?);
+    let (settings, mut target) = (client::read_settings(matches)?, FileTarget::create(path)?);
     run_client(settings, async |env, settings| {
         let hold = !options.no_hold;
         let mut leader = Leader::new(&env, settings.clone());
@@ -166,19 +167,18 @@ pub(super) fn print_info(
 ) -> Result<(), CliError> {
     let (cluster, time) = (ClusterId(info.cluster), utc(WallTime(info.time)));
     if as_json {
-        let json = json!({
-            "cluster": cluster.to_string(),
-            "time": time,
-            "level": info.level,
-            "index": info.index,
-            "generation": info.generation,
-            "inodes": info.inodes,
-            "bytes": info.bytes,
-            "members": info.members,
-            "held": info.held,
-            "groups": info.terms.len(),
+        return print_json(&Description {
+            cluster: cluster.to_string(),
+            time,
+            level: info.level,
+            index: info.index,
+            generation: info.generation,
+            inodes: info.inodes,
+            bytes: info.bytes,
+            members: info.members.clone(),
+            held: info.held,
+            groups: info.terms.len(),
         });
-        return print_line(format_args!("{json:#}"));
     }
     // The file cannot tell whether the cluster still holds the data.
     let held = if info.held { "held when the backup was taken" } else { "not held" };
@@ -193,4 +193,18 @@ pub(super) fn print_info(
         count(info.inodes, "inode"),
         human_size(info.bytes)
     ))
+}
+
+#[derive(Serialize)]
+struct Description {
+    cluster: String,
+    time: String,
+    level: u32,
+    index: u64,
+    generation: u64,
+    inodes: u64,
+    bytes: u64,
+    members: Vec<String>,
+    held: bool,
+    groups: usize,
 }

@@ -8,11 +8,12 @@ use super::process::{run_main, stop_signal};
 use clap::{Arg, ArgMatches, Command, FromArgMatches, Subcommand};
 use futures::future::{Either, select};
 use indicatif::{ProgressBar, ProgressStyle};
+use mooseng_admin::action::to_json;
 use mooseng_suite::export::text;
 use mooseng_suite::{
     Comparison, Database, Error, ExportFormat, HistoryFilter, Job, Progress, Request, Run, Stop,
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -90,7 +91,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     match BenchCommand::from_arg_matches(matches).map_err(|error| CliError::Other(error.to_string()))? {
         BenchCommand::Ls => {
             let benchmarks = mooseng_suite::list();
-            options.print(Output { json: json!(benchmarks), text: text::benchmarks(&benchmarks) })
+            options.print(Output { json: to_json(&benchmarks), text: text::benchmarks(&benchmarks) })
         }
         BenchCommand::Run(request) => {
             let job = Job::new(request)?;
@@ -104,7 +105,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             .with_database(async |database| history(database, HistoryFilter { benchmark, machine }).await),
         BenchCommand::Export { run, format } => options.with_database(async |database| {
             let run = find(database, run).await?;
-            Ok(Output { json: json!(run), text: format.render(&run) })
+            Ok(Output { json: to_json(&run), text: format.render(&run) })
         }),
         BenchCommand::Import { files } => {
             options.with_database(async |database| import(database, &files).await)
@@ -176,7 +177,7 @@ async fn measure(database: &Database, job: Job) -> Result<Output, CliError> {
     let text = format!(
         "{table}run {id} saved; for a report: mooseng bench export {id} --format html > report.html\n"
     );
-    Ok(Output { json: json!(run), text })
+    Ok(Output { json: to_json(&run), text })
 }
 
 async fn find(database: &Database, id: Option<i64>) -> Result<Run, CliError> {
@@ -193,19 +194,19 @@ async fn compare(database: &Database, run: Option<i64>, other: Option<i64>) -> R
         Some(other) => Comparison::between(&run, &database.run(other).await?)?,
         None => Comparison::within(&run),
     };
-    Ok(Output { json: json!(comparison), text: text::comparison(&comparison) })
+    Ok(Output { json: to_json(&comparison), text: text::comparison(&comparison) })
 }
 
 async fn list_runs(database: &Database) -> Result<Output, CliError> {
     let runs = database.runs(RUNS_LISTED).await?;
     let text = if runs.is_empty() { format!("{NO_RUNS}\n") } else { text::runs(&runs) };
-    Ok(Output { json: json!(runs), text })
+    Ok(Output { json: to_json(&runs), text })
 }
 
 async fn history(database: &Database, filter: HistoryFilter) -> Result<Output, CliError> {
     let histories = database.history(&filter).await?;
     let text = if histories.is_empty() { format!("{NO_RUNS}\n") } else { text::histories(&histories) };
-    Ok(Output { json: json!(histories), text })
+    Ok(Output { json: to_json(&histories), text })
 }
 
 async fn import(database: &Database, files: &[PathBuf]) -> Result<Output, CliError> {
@@ -218,7 +219,7 @@ async fn import(database: &Database, files: &[PathBuf]) -> Result<Output, CliErr
             imported => ids.extend(imported?),
         }
     }
-    Ok(Output { json: json!(ids), text: format!("imported {}\n", count(ids.len() as u64, "new run")) })
+    Ok(Output { json: to_json(&ids), text: format!("imported {}\n", count(ids.len() as u64, "new run")) })
 }
 
 fn read_export(path: &Path) -> std::io::Result<Vec<u8>> {

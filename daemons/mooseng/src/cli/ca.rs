@@ -1,21 +1,23 @@
-//! `mooseng security ca`: replaces the cluster's CA and master key, and shows how far that is.
+//! `mooseng security ca rotate`: replaces the cluster's CA and master key.
 
-use super::client::{ClientSettings, parse_subcommand, run_client, with_subcommands};
-use super::consent::Consent;
+use super::client::{parse_subcommand, run_client};
 use super::failure::CliError;
-use super::leader::Leader;
-use super::node::hosts::call;
 use super::output::print_line;
 use super::{credential, renewal};
-use clap::{ArgMatches, Command, Subcommand};
-use mooseng_admin::ca::{awaited, step, to_json};
+use clap::{ArgMatches, Args};
+use mooseng_admin::actions::authority::status;
+use mooseng_admin::actions::host::hosts::call_hosts;
+use mooseng_admin::ca::{awaited, step};
+use mooseng_admin::consent::Consent;
+use mooseng_admin::context::{ClientSettings, Surface};
+use mooseng_admin::leader::Leader;
 use mooseng_core::env::sleep;
 use mooseng_core::identity::Role;
 use mooseng_machine::RealEnv;
 use mooseng_meta_state::hosts::RotationStage;
 use mooseng_net::hosts::to_hex;
 use mooseng_net::keys::KeyClient;
-use mooseng_net::proto::hosts::{RotateAuthorityRequest, RotationStatusReply, RotationStatusRequest};
+use mooseng_net::proto::hosts::RotateAuthorityRequest;
 use mooseng_net::rpc::route::MemberList;
 use std::time::Duration;
 
@@ -26,64 +28,36 @@ const QUIET_INTERVALS: u32 = 30;
 const EFFECT: &str = "This replaces the CA and the master key. All unused tokens end, and so do the credentials \
                       that no running process uses.";
 
-#[derive(Subcommand)]
-enum CaCommand {
-    /// Replace the CA, all certificates and the master key, or follow the rotation in progress
-    ///
-    /// Servers and mounts keep working. The leader waits for each of them at each step, and continues if this command
-    /// ends. All unused tokens end, and so do the credentials that no running process uses. master.key gets a new
-    /// key, and keeps those that older backups need. Back it up again afterwards.
-    Rotate {
-        /// Go on without the members that do not follow; they need a new token afterwards
-        #[arg(long)]
-        force: bool,
-        /// Afterwards, drop all earlier master keys; no earlier backup can be restored without a copy of them
-        #[arg(long, conflicts_with = "force")]
-        forget: bool,
-        #[command(flatten)]
-        consent: Consent,
-    },
-    /// Show the CA, the step of a rotation, and the members that it waits for
-    Show {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
-}
-
-pub(super) fn command() -> Command {
-    with_subcommands::<CaCommand>("ca", "Replace the cluster's certificate authority")
+/// Replace the CA, all certificates and the master key, or follow the rotation in progress
+///
+/// Servers and mounts keep working. The leader waits for each of them at each step, and continues if this command
+/// ends. All unused tokens end, and so do the credentials that no running process uses. master.key gets a new
+/// key, and keeps those that older backups need. Back it up again afterwards.
+#[derive(Args)]
+pub(super) struct RotateOptions {
+    /// Go on without the members that do not follow; they need a new token afterwards
+    #[arg(long)]
+    force: bool,
+    /// Afterwards, drop all earlier master keys; no earlier backup can be restored without a copy of them
+    #[arg(long, conflicts_with = "force")]
+    forget: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let (settings, subcommand) = parse_subcommand(matches)?;
-    run_client(settings, async |env, settings| match subcommand {
-        CaCommand::Rotate { force, forget, consent } => {
-            let mut keys = KeyClient::new(Leader::new(&env, settings.clone()).into_route());
-            rotate(&env, settings, force, forget, consent).await?;
-            if forget {
-                keys.forget_master_keys().await?;
-                print_line(
-                    "the earlier master keys are dropped; take a new backup now, then delete your copies of them",
-                )?;
-            }
-            Ok(())
+    let (settings, RotateOptions { force, forget, consent }) = parse_subcommand(matches)?;
+    run_client(settings, async |env, settings| {
+        let mut keys = KeyClient::new(Leader::new(&env, settings.clone()).into_route());
+        rotate(&env, settings, force, forget, consent).await?;
+        if forget {
+            keys.forget_master_keys().await?;
+            print_line(
+                "the earlier master keys are dropped; take a new backup now, then delete your copies of them",
+            )?;
         }
-        CaCommand::Show { json } => {
-            let status = status(&mut Leader::new(&env, settings)).await?;
-            if json {
-                return print_line(format_args!("{:#}", to_json(&status)));
-            }
-            print_line(format_args!("CA {}", to_hex(&status.fingerprint)))?;
-            print_line(step(&status))?;
-            awaited(&status).into_iter().try_for_each(print_line)
-        }
+        Ok(())
     })
-}
-
-async fn status(leader: &mut Leader) -> Result<RotationStatusReply, CliError> {
-    call(leader, async |client, deadline| client.rotation_status(&RotationStatusRequest {}, deadline).await)
-        .await
 }
 
 async fn rotate(
@@ -106,10 +80,10 @@ async fn rotate(
     if force || forget || request.steps.is_multiple_of(RotationStage::ALL.len() as u64) {
         let skipped = if force { " Hosts and mounts that do not follow are shut out." } else { "" };
         let lost = if forget { " The new master.key restores no earlier backup." } else { "" };
-        consent.ask(&format!("{EFFECT}{skipped}{lost}")).await?;
+        consent.ask(Surface::Text, &format!("{EFFECT}{skipped}{lost}")).await?;
     }
     consent.announce("This follows the rotation in progress.")?;
-    call(leader, async |client, deadline| client.rotate_authority(&request, deadline).await).await?;
+    call_hosts(leader, async |client, deadline| client.rotate_authority(&request, deadline).await).await?;
     let end = (request.steps + 1).next_multiple_of(RotationStage::ALL.len() as u64);
     let (mut steps, mut intervals, mut named) = (None, 0, Vec::new());
     loop {

@@ -1,18 +1,20 @@
 //! `mooseng file cache`: walks a tree in a mount, and asks the mount to warm, count or drop each file in its disk cache.
 
 use super::failure::CliError;
-use super::output::{count, escaped, human_size, print_line};
+use super::output::{count, escaped, human_size, print_json, print_line};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+
 use mooseng_client::disk_cache::DiskCacheStats;
 use mooseng_client::file::CacheAction;
 use mooseng_fuse::{cache_stats, cache_step};
 use mooseng_machine::stderr;
 use rustix::io::Errno;
-use serde_json::json;
+use serde::Serialize;
+
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Max files in progress. A small one waits for two round trips.
 const THREADS: usize = 8;
@@ -64,11 +66,12 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     Err(CliError::Other(line.to_owned()))
 }
 
-#[derive(Default)]
+#[derive(Default, Serialize)]
 struct TreeTotals {
     files: u64,
     bytes: u64,
     cached_bytes: u64,
+    #[serde(skip)]
     failures: u64,
 }
 
@@ -91,7 +94,7 @@ fn walk(root: &Path, device: u64, action: CacheAction) -> TreeTotals {
         }
         walk.work();
     });
-    walk.totals.into_inner().unwrap_or_else(PoisonError::into_inner)
+    walk.totals.into_inner()
 }
 
 impl TreeWalk {
@@ -154,7 +157,7 @@ impl TreeWalk {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 fn describe(path: &Path, error: &io::Error) -> String {
@@ -169,18 +172,14 @@ fn describe(path: &Path, error: &io::Error) -> String {
 
 fn print(totals: &TreeTotals, stats: DiskCacheStats, as_json: bool) -> Result<(), CliError> {
     if as_json {
-        return print_line(json!({
-            "files": totals.files,
-            "bytes": totals.bytes,
-            "cached_bytes": totals.cached_bytes,
-            "cache": {
-                "bytes": stats.bytes,
-                "bytes_max": stats.bytes_max,
-                "hit_bytes": stats.hit_bytes,
-                "miss_bytes": stats.miss_bytes,
-                "errors": stats.errors,
-            },
-        }));
+        let cache = WholeCache {
+            bytes: stats.bytes,
+            bytes_max: stats.bytes_max,
+            hit_bytes: stats.hit_bytes,
+            miss_bytes: stats.miss_bytes,
+            errors: stats.errors,
+        };
+        return print_json(&Cached { totals, cache });
     }
     let [cached, all] = [totals.cached_bytes, totals.bytes].map(human_size);
     print_line(format_args!("{cached} of {all} cached, in {}", count(totals.files, "file")))?;
@@ -188,4 +187,20 @@ fn print(totals: &TreeTotals, stats: DiskCacheStats, as_json: bool) -> Result<()
         [stats.bytes, stats.bytes_max, stats.hit_bytes, stats.miss_bytes].map(human_size);
     let errors = count(stats.errors, "error");
     print_line(format_args!("whole cache: {used} of {limit} used, {hits} served, {misses} fetched, {errors}"))
+}
+
+#[derive(Serialize)]
+struct Cached<'a> {
+    #[serde(flatten)]
+    totals: &'a TreeTotals,
+    cache: WholeCache,
+}
+
+#[derive(Serialize)]
+struct WholeCache {
+    bytes: u64,
+    bytes_max: u64,
+    hit_bytes: u64,
+    miss_bytes: u64,
+    errors: u64,
 }

@@ -3,13 +3,12 @@
 use super::client::{self, parse_subcommand, run_client};
 use super::console::Consoles;
 use super::failure::CliError;
-use super::output::{human_size, long_duration, print_line};
+use super::output::{human_size, long_duration, print_json, print_line};
 use crate::settings::{ByteSize, FromText};
 use clap::{ArgMatches, Args, Command};
 use mooseng_console::{Capacity, CapacityPlan, Kept, PoolForecast, Question, Spared};
 use mooseng_core::time::WallTime;
 use mooseng_machine::calendar::utc;
-use serde_json::json;
 
 #[derive(Args)]
 struct CapacityOptions {
@@ -17,7 +16,7 @@ struct CapacityOptions {
     #[arg(long, value_name = "[COUNTx]SIZE", value_parser = disks)]
     add: Option<u64>,
     /// Also forecast with this storage class for new data, such as ec=4+2
-    #[arg(long, value_parser = super::class::class_text)]
+    #[arg(long, value_parser = mooseng_admin::actions::class::class_text)]
     class: Option<String>,
     /// Print JSON, with the history
     #[arg(long)]
@@ -42,7 +41,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         let capacity: Capacity =
             Consoles::find(&env, &settings).await?.ask(Question::Capacity(plan.clone())).await?;
         if options.json {
-            return print_line(format!("{:#}", json!(capacity)));
+            return print_json(&capacity);
         }
         print_line(describe(&capacity, &plan))?;
         // A single pool has all disks.

@@ -6,7 +6,6 @@ mod disks;
 mod health;
 
 use super::credential::{self, CREDENTIAL, HOST_CREDENTIAL};
-use super::data_directory;
 use super::failure::CliError;
 use super::host::{configured_kind, failure_at};
 use super::members_file::{self, MEMBERS_FILE};
@@ -14,10 +13,11 @@ use super::meta::HOST;
 use super::process::{exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit};
 use super::reload::{self, LOG_FORMAT, LOG_LEVEL, Reloader};
 use super::restart::run_server;
-use super::settings;
+use super::{data_directory, settings};
 use crate::settings::{ByteSize, Percent, RoleSettings, Section, SettingKey, key};
 use clap::{ArgMatches, Command};
 use disks::{DiskDefaults, DiskWatcher, STORE_NAMES};
+use mooseng_admin::actions::upgrade::own_levels;
 use mooseng_api::{http, report};
 use mooseng_chunk::{ChunkServerConfig, DiskList, run as serve};
 use mooseng_core::env::Address;
@@ -126,7 +126,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     raise_open_files_limit();
     config.process.data_path = data.as_deref().map(data_directory::reported_path).unwrap_or_default();
     config.process.host = settings.find(HOST.name)?.unwrap_or_else(host_name);
-    config.process.levels = super::upgrade::own_levels();
+    config.process.levels = own_levels();
     let locks = Arc::new(HostDisks::default());
     let result = run_server(config.process.restart.clone(), async {
         let reloader = Reloader::new(&settings, |settings| server_config(settings).map(drop))?;

@@ -2,18 +2,20 @@
 
 use super::credential::{self, CREDENTIAL, METADATA};
 use super::failure::CliError;
-use super::leader::Leader;
 use super::members_file::MEMBERS_FILE;
-use super::ns::mounted::{self, NamedMount};
+use super::ns::mounted;
 use super::ns::with_namespace;
 use super::{SECTIONS, host, renewal, settings, up};
+use crate::cli::client;
 use crate::credentials;
 use crate::settings::{RoleSettings, Section, SettingsError, key};
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
+use mooseng_admin::context::ClientSettings;
+use mooseng_admin::path::NamedMount;
 use mooseng_core::env::Address;
 use mooseng_core::identity::Role;
 use mooseng_machine::RealEnv;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 pub(super) static SECTION: Section = Section {
@@ -30,76 +32,67 @@ pub(super) static SECTION: Section = Section {
 pub(super) const ROLES: [Role; 3] = [Role::Operator, Role::Reader, Role::Auditor];
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);
 
-#[derive(Clone)]
-pub(super) struct ClientSettings {
-    pub(super) servers: Vec<Address>,
-    pub(super) timeout: Duration,
-    pub(super) credential: Option<PathBuf>,
+/// If an argument is a path below a mount point, this asks the cluster whether that path is unambiguous.
+pub(super) fn read_settings(matches: &ArgMatches) -> Result<ClientSettings, CliError> {
+    let chosen = read_unchecked(matches)?;
+    let paths = mounted::paths(matches);
+    if paths.iter().any(|path| path.mount().is_some()) {
+        with_namespace(chosen.clone(), async |namespace| {
+            for path in paths {
+                mounted::check(path, async |path| Ok(mounted::find(namespace, path).await?)).await?;
+            }
+            Ok(())
+        })?;
+    }
+    Ok(chosen)
 }
 
-impl ClientSettings {
-    /// If an argument is a path below a mount point, this asks the cluster whether that path is unambiguous.
-    pub(super) fn read(matches: &ArgMatches) -> Result<Self, CliError> {
-        let chosen = Self::read_unchecked(matches)?;
-        let paths = mounted::paths(matches);
-        if paths.iter().any(|path| path.mount().is_some()) {
-            with_namespace(chosen.clone(), async |namespace| {
-                for path in paths {
-                    mounted::check(path, async |path| mounted::find(namespace, path).await).await?;
-                }
-                Ok(())
-            })?;
+/// Opens no session. The caller must pass its paths to [`mounted::check`].
+pub(super) fn read_unchecked(matches: &ArgMatches) -> Result<ClientSettings, CliError> {
+    let settings = with_default_file(settings(&SECTION, matches)?)?;
+    let paths = mounted::paths(matches);
+    let mounts = Vec::from_iter(paths.iter().filter_map(|path| path.mount()));
+    let Some(first) = mounts.first() else { return configured(&settings) };
+    let is_chosen = matches.contains_id("config")
+        || settings.is_explicit(METADATA.name)
+        || settings.is_explicit("region");
+    let chosen = if is_chosen { configured(&settings)? } else { of_mount(&settings, first)? };
+    let credential = credential::of_client(chosen.credential.clone(), &chosen.servers, &ROLES)?;
+    for mount in mounts {
+        if !is_of_same_cluster(&credential, mount)? {
+            return Err(CliError::Usage(format!(
+                "{}: is a mount of another cluster; write mooseng:/PATH for the configured one, or only relative paths for that mount",
+                mount.point.display()
+            )));
         }
-        Ok(chosen)
     }
+    Ok(chosen)
+}
 
-    /// Opens no session. The caller must pass its paths to [`mounted::check`].
-    pub(super) fn read_unchecked(matches: &ArgMatches) -> Result<Self, CliError> {
-        let settings = with_default_file(settings(&SECTION, matches)?)?;
-        let paths = mounted::paths(matches);
-        let mounts = Vec::from_iter(paths.iter().filter_map(|path| path.mount()));
-        let Some(first) = mounts.first() else { return Self::configured(&settings) };
-        let is_chosen = matches.contains_id("config")
-            || settings.is_explicit(METADATA.name)
-            || settings.is_explicit("region");
-        let chosen = if is_chosen { Self::configured(&settings)? } else { Self::of_mount(&settings, first)? };
-        let credential = credential::of_client(chosen.credential.clone(), &chosen.servers, &ROLES)?;
-        for mount in mounts {
-            if !is_of_same_cluster(&credential, mount)? {
-                return Err(CliError::Usage(format!(
-                    "{}: is a mount of another cluster; write mooseng:/PATH for the configured one, or only relative paths for that mount",
-                    mount.point.display()
-                )));
-            }
-        }
-        Ok(chosen)
-    }
+/// Prefers this user's credential to that of the mount, which may have fewer rights.
+fn of_mount(settings: &RoleSettings, mount: &NamedMount) -> Result<ClientSettings, CliError> {
+    let servers = Vec::from_iter(mount.origin.servers.iter().map(|server| Address::new(server.as_str())));
+    // An absolute path may be meant for this computer's own cluster, so it never selects another.
+    let is_binding = settings.is_explicit(CREDENTIAL.name) || mount.other_meaning.is_some();
+    let credential = match credential::selected(settings, &ROLES)? {
+        Some(own) if is_binding || is_of_same_cluster(&own, mount).unwrap_or(false) => own,
+        _ => mount.origin.credential.clone().into(),
+    };
+    Ok(ClientSettings {
+        servers,
+        timeout: settings.at_least("timeout", TIMEOUT_MIN)?,
+        credential: Some(credential),
+    })
+}
 
-    /// Prefers this user's credential to that of the mount, which may have fewer rights.
-    fn of_mount(settings: &RoleSettings, mount: &NamedMount) -> Result<Self, CliError> {
-        let servers = Vec::from_iter(mount.origin.servers.iter().map(|server| Address::new(server.as_str())));
-        // An absolute path may be meant for this computer's own cluster, so it never selects another.
-        let is_binding = settings.is_explicit(CREDENTIAL.name) || mount.other_meaning.is_some();
-        let credential = match credential::selected(settings, &ROLES)? {
-            Some(own) if is_binding || is_of_same_cluster(&own, mount).unwrap_or(false) => own,
-            _ => mount.origin.credential.clone().into(),
-        };
-        Ok(Self {
-            servers,
-            timeout: settings.at_least("timeout", TIMEOUT_MIN)?,
-            credential: Some(credential),
-        })
+fn configured(settings: &RoleSettings) -> Result<ClientSettings, CliError> {
+    let servers = credential::servers(settings, &ROLES)?;
+    let timeout = settings.at_least("timeout", TIMEOUT_MIN)?;
+    if let Some(region) = settings.find::<String>("region")? {
+        let servers = up::find_region(&servers, &region)?;
+        return Ok(ClientSettings { servers, timeout, credential: credential::configured(settings)? });
     }
-
-    fn configured(settings: &RoleSettings) -> Result<Self, CliError> {
-        let servers = credential::servers(settings, &ROLES)?;
-        let timeout = settings.at_least("timeout", TIMEOUT_MIN)?;
-        if let Some(region) = settings.find::<String>("region")? {
-            let servers = up::find_region(&servers, &region)?;
-            return Ok(Self { servers, timeout, credential: credential::configured(settings)? });
-        }
-        Ok(Self { servers, timeout, credential: credential::selected(settings, &ROLES)? })
-    }
+    Ok(ClientSettings { servers, timeout, credential: credential::selected(settings, &ROLES)? })
 }
 
 fn is_of_same_cluster(credential: &Path, mount: &NamedMount) -> Result<bool, CliError> {
@@ -140,15 +133,6 @@ pub(super) fn parse<A: FromArgMatches>(matches: &ArgMatches) -> Result<A, CliErr
     A::from_arg_matches(matches).map_err(|error| CliError::Other(error.to_string()))
 }
 
-/// Runs a command that calls the leader.
-pub(super) fn with_leader<A: FromArgMatches>(
-    matches: &ArgMatches,
-    command: impl AsyncFnOnce(&mut Leader, A) -> Result<(), CliError>,
-) -> Result<(), CliError> {
-    let (settings, options) = parse_subcommand(matches)?;
-    run_client(settings, async |env, settings| command(&mut Leader::new(&env, settings), options).await)
-}
-
 /// Builds a client command with the subcommands `V`.
 pub(super) fn with_subcommands<V: Subcommand>(name: &'static str, about: &'static str) -> Command {
     V::augment_subcommands(flags(Command::new(name).about(about))).subcommand_required(true)
@@ -158,7 +142,7 @@ pub(super) fn with_subcommands<V: Subcommand>(name: &'static str, about: &'stati
 pub(super) fn parse_subcommand<V: FromArgMatches>(
     matches: &ArgMatches,
 ) -> Result<(ClientSettings, V), CliError> {
-    Ok((ClientSettings::read(matches)?, parse(matches)?))
+    Ok((client::read_settings(matches)?, parse(matches)?))
 }
 
 /// Runs a subcommand in a diskless environment, with a credential that the servers do not refuse.

@@ -3,9 +3,9 @@
 mod asking;
 mod certificate;
 
-pub(super) use asking::{Consoles, links, parse_time, seconds_ago};
+pub(super) use asking::{Consoles, links, seconds_ago};
 
-use super::client::{self, ClientSettings, run_client, with_default_file};
+use super::client::{self, run_client, with_default_file};
 use super::credential::{self, CREDENTIAL, METADATA};
 use super::failure::CliError;
 use super::members_file::MEMBERS_FILE;
@@ -15,12 +15,12 @@ use super::process::{
 };
 use super::reload::{LOG_FORMAT, LOG_LEVEL, Reloader};
 use super::settings;
-use crate::settings::{FromText, RoleSettings, Section, SettingKey, key};
+use crate::settings::{RoleSettings, Section, SettingKey, key};
 use certificate::{Certifier, https};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use futures::future::join;
 use mooseng_api::http::{self, Https};
-use mooseng_console::{Collector, Console, ConsoleConfig, Store};
+use mooseng_console::{Console, ConsoleConfig, Store};
 use mooseng_core::env::{Address, Net};
 use mooseng_core::identity::Role;
 use mooseng_machine::{LogLevel, RealEnv, describe_listen_error};
@@ -79,14 +79,6 @@ const CERTIFY: &str = "certify";
 /// The role that can get a console's certificate.
 const ROLES: [Role; 1] = [Role::Operator];
 
-impl FromText for Collector {
-    const FORM: &'static str = "a URL like http://localhost:4318";
-
-    fn from_text(text: &str) -> Result<Self, String> {
-        text.parse().map_err(str::to_owned)
-    }
-}
-
 pub(super) fn command() -> Command {
     SECTION
         .flags(Command::new("console").about("Run a web console"))
@@ -107,7 +99,7 @@ pub(super) fn link_command() -> Command {
 }
 
 pub(super) fn print_links(matches: &ArgMatches) -> Result<(), CliError> {
-    run_client(ClientSettings::read(matches)?, async |env, settings| {
+    run_client(client::read_settings(matches)?, async |env, settings| {
         links(&env, &settings).await?.iter().try_for_each(print_line)
     })
 }

@@ -1,11 +1,8 @@
 //! Finds and adopts the credential of a command. Without the setting `credential`, it is in /etc/mooseng. A client
 //! asks a running `mooseng up` only if it was given its servers explicitly, or if that directory selects no cluster.
 
-mod command;
-pub(super) mod ls;
 pub(super) mod tokens;
 
-pub(super) use command::{command, run};
 pub(super) use mooseng_fs::credentials::{directory, own_directory};
 pub(super) use mooseng_fs::renewal::{adopt, adopt_and_follow, follow};
 

@@ -1,15 +1,17 @@
 //! `mooseng cluster events`: the state changes of all processes, as a console has stored them.
 
 use super::client::{self, parse_subcommand, run_client};
-use super::console::{Consoles, parse_time, seconds_ago};
+use super::console::{Consoles, seconds_ago};
 use super::failure::CliError;
 use super::output::{escaped, print_line};
 use clap::{ArgMatches, Args, Command};
+use mooseng_admin::action::to_json;
+use mooseng_admin::value::parse_value;
 use mooseng_console::{Event, EventFilter, Question};
 use mooseng_core::env::sleep;
 use mooseng_core::time::WallTime;
 use mooseng_machine::calendar::utc;
-use serde_json::json;
+
 use std::time::Duration;
 
 const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
@@ -19,7 +21,7 @@ struct EventsOptions {
     /// Show only events whose source or message contains this
     text: Option<String>,
     /// Show all events of this time, such as 2h, instead of the last 100
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_value::<Duration>)]
     since: Option<Duration>,
     /// Show only warnings and errors
     #[arg(long)]
@@ -56,7 +58,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         loop {
             let events: Vec<Event> = consoles.ask(Question::Events(filter.clone())).await?;
             for event in &events {
-                print_line(if options.json { json!(event).to_string() } else { line(event) })?;
+                print_line(if options.json { to_json(event).to_string() } else { line(event) })?;
             }
             filter.after = events.last().map(|last| last.id).or(filter.after).or(Some(0));
             match (events.is_empty(), options.follow) {

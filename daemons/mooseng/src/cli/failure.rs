@@ -9,17 +9,14 @@
 
 use crate::credentials::CredentialError;
 use crate::settings::SettingsError;
+
+use mooseng_admin::error::{AdminError, ErrorCode};
 use mooseng_client::ClientError;
-use mooseng_core::namespace::Refusal;
 use mooseng_fuse::MountError;
 use mooseng_machine::StartError;
 use mooseng_net::history::SnapshotError;
 use mooseng_net::hosts::LeaderError;
 use std::ffi::OsString;
-
-pub(super) const EXIT_WARNING: u8 = 1;
-pub(super) const EXIT_ERROR: u8 = 2;
-pub(super) const EXIT_UNKNOWN: u8 = 3;
 
 const CHECKS: [&str; 7] = [
     "status",
@@ -40,32 +37,24 @@ pub(super) fn is_check(arguments: &[OsString]) -> bool {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CliError {
     #[error(transparent)]
+    Admin(#[from] AdminError),
+    #[error(transparent)]
     Settings(#[from] SettingsError),
     #[error(transparent)]
     Start(#[from] StartError),
     #[error(transparent)]
     Credential(#[from] CredentialError),
     #[error(transparent)]
-    Client(#[from] ClientError),
-    #[error(transparent)]
     Mount(#[from] MountError),
     #[error(transparent)]
     Backup(#[from] mooseng_meta_server::backup::BackupError),
-    #[error(transparent)]
-    Snapshot(#[from] SnapshotError),
-    #[error("{path}: {refusal}")]
-    Refused { path: String, refusal: Refusal },
     #[error("{0}")]
     Usage(String),
     #[error("{0}")]
     Spawn(String),
-    #[error("{0}")]
-    Unanswered(String),
     /// A check has found this error.
     #[error("{0}")]
     Found(String),
-    #[error("standard output is closed")]
-    BrokenPipe,
     /// The output or a child process has said what is wrong. Nothing more is printed.
     #[error("exit code {exit_code}")]
     Reported { exit_code: u8 },
@@ -74,22 +63,31 @@ pub(super) enum CliError {
 }
 
 impl CliError {
-    pub(super) fn exit_code(&self) -> u8 {
+    pub(super) fn code(&self) -> ErrorCode {
         match self {
-            CliError::Settings(_) | CliError::Usage(_) => 2,
-            _ if self.is_unanswered() => EXIT_UNKNOWN,
-            _ => 1,
+            CliError::Admin(error) => error.code(),
+            CliError::Settings(_) | CliError::Usage(_) => ErrorCode::Usage,
+            // This error has no kinds.
+            CliError::Backup(error) if error.0.starts_with("no leader answered") => ErrorCode::NoAnswer,
+            _ => ErrorCode::Failed,
         }
     }
+}
 
-    pub(super) fn is_unanswered(&self) -> bool {
-        match self {
-            CliError::Unanswered(_)
-            | CliError::Client(ClientError::TimedOut { .. } | ClientError::NotReached { .. })
-            | CliError::Snapshot(SnapshotError::Leader(LeaderError::TimedOut { .. })) => true,
-            // This error has no kinds.
-            CliError::Backup(error) => error.0.starts_with("no leader answered"),
-            _ => false,
-        }
+impl From<ClientError> for CliError {
+    fn from(error: ClientError) -> Self {
+        Self::Admin(error.into())
+    }
+}
+
+impl From<LeaderError> for CliError {
+    fn from(error: LeaderError) -> Self {
+        Self::Admin(error.into())
+    }
+}
+
+impl From<SnapshotError> for CliError {
+    fn from(error: SnapshotError) -> Self {
+        Self::Admin(error.into())
     }
 }

@@ -1,14 +1,15 @@
 //! `mooseng cluster fsck`: checks a running cluster, and prints the findings with their remedies.
 
 use super::backup::leader_client;
-use super::client::{self, ClientSettings, run_client};
+use super::client::{self, run_client};
 use super::failure::CliError;
-use super::output::{count, escaped, path_text, print_line};
+use super::output::{count, escaped, path_text, print_json, print_line};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use mooseng_core::time::WallTime;
 use mooseng_machine::calendar::utc;
-use mooseng_meta_server::fsck::{self, Finding, FindingKind, FsckReport};
-use serde_json::{Map, Value, json};
+use mooseng_meta_server::fsck::{self, Finding, FsckReport};
+use serde::Serialize;
+use std::collections::BTreeMap;
 
 pub(super) fn command() -> Command {
     let flag = |name: &'static str, help| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
@@ -21,7 +22,7 @@ pub(super) fn command() -> Command {
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let settings = ClientSettings::read(matches)?;
+    let settings = client::read_settings(matches)?;
     run_client(settings, async |env, settings| {
         let (mut leader, verify) = (leader_client(&env, settings), matches.get_flag("verify"));
         let mut report = fsck::run(&mut leader, verify).await?;
@@ -29,7 +30,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             fsck::scrub_metadata(&mut leader, &mut report.findings).await?;
         }
         match matches.get_flag("json") {
-            true => print_line(format_args!("{:#}", to_json(&report)))?,
+            true => print_json(&Summary::of(&report))?,
             false => lines(&report).iter().try_for_each(print_line)?,
         }
         match verdict(&report) {
@@ -73,26 +74,47 @@ fn describe(Finding { inode, path, text, .. }: &Finding) -> String {
     }
 }
 
-fn to_json(report: &FsckReport) -> Value {
-    let findings = report.findings.listed.iter().map(|finding| {
-        json!({
-            "level": if finding.kind.is_error() { "ERROR" } else { "WARNING" },
-            "kind": finding.kind.name(),
-            "path": finding.path.as_deref().map(path_text),
-            "inode": finding.inode.map(|inode| inode.raw()),
-            "text": finding.text,
-            "remedy": finding.kind.remedy(),
-        })
-    });
-    let total = |(kind, count): (&FindingKind, &u64)| (kind.name().to_owned(), Value::from(*count));
-    json!({
-        "result": verdict(report).0,
-        "time": utc(WallTime(report.info.time)),
-        "index": report.info.index,
-        "inodes": report.info.inodes,
-        "slices": report.slices,
-        "intact_parts": report.parts,
-        "counts": report.findings.counts.iter().map(total).collect::<Map<_, _>>(),
-        "findings": findings.collect::<Vec<_>>(),
-    })
+#[derive(Serialize)]
+struct Summary {
+    result: &'static str,
+    time: String,
+    index: u64,
+    inodes: u64,
+    slices: u64,
+    intact_parts: u64,
+    counts: BTreeMap<&'static str, u64>,
+    findings: Vec<ListedFinding>,
+}
+
+impl Summary {
+    fn of(report: &FsckReport) -> Self {
+        let findings = report.findings.listed.iter().map(|finding| ListedFinding {
+            level: if finding.kind.is_error() { "ERROR" } else { "WARNING" },
+            kind: finding.kind.name(),
+            path: finding.path.as_deref().map(path_text),
+            inode: finding.inode.map(|inode| inode.raw().to_string()),
+            text: finding.text.clone(),
+            remedy: finding.kind.remedy(),
+        });
+        Self {
+            result: verdict(report).0,
+            time: utc(WallTime(report.info.time)),
+            index: report.info.index,
+            inodes: report.info.inodes,
+            slices: report.slices,
+            intact_parts: report.parts,
+            counts: report.findings.counts.iter().map(|(kind, count)| (kind.name(), *count)).collect(),
+            findings: findings.collect(),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct ListedFinding {
+    level: &'static str,
+    kind: &'static str,
+    path: Option<String>,
+    inode: Option<String>,
+    text: String,
+    remedy: &'static str,
 }

@@ -11,17 +11,18 @@ mod record;
 mod tree;
 mod verify;
 
-use super::client::{ClientSettings, parse_subcommand};
-use super::consent::{Consent, confirm};
+use super::client::parse_subcommand;
 use super::failure::CliError;
-use super::ns::path::NsPath;
 use super::ns::with_namespace;
 use super::output::{count, escaped, print_line};
-use super::trash::retention;
 use crate::settings::FromText;
 use clap::{ArgMatches, Args};
 use classes::ClassTable;
 use indicatif::{ProgressBar, ProgressStyle};
+use mooseng_admin::actions::trash;
+use mooseng_admin::consent::{Consent, confirm};
+use mooseng_admin::context::ClientSettings;
+use mooseng_admin::path::NsPath;
 use mooseng_admin::trash::TrashTask;
 use mooseng_core::history::Retention;
 use mooseng_core::namespace::Op;
@@ -146,7 +147,7 @@ fn set_quotas_and_retentions(settings: ClientSettings, trees: &Trees) -> Result<
         for (path, seconds) in retentions {
             let path = trees.in_cluster(&path)?;
             let directory = namespace.find_directory(&path).await?;
-            retention::walk(namespace, &path, directory, TrashTask::Set(Retention(seconds))).await?;
+            trash::walk(namespace, &path, directory, TrashTask::Set(Retention(seconds))).await?;
         }
         for (path, quota) in quotas {
             let limits = quota.limits;

@@ -10,19 +10,17 @@ mod regions;
 mod replaced;
 
 use super::credential::{self, CREDENTIAL, HOST_CREDENTIAL};
-use super::data_directory;
 use super::failure::CliError;
 use super::host::failure_at;
-use super::master_keys;
 use super::members_file::{self, MEMBERS_FILE};
-use super::new_store;
 use super::process::{exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit};
 use super::reload::{self, LOG_FORMAT, LOG_LEVEL, Reloader};
 use super::restart::run_server;
 use super::restore::old_cluster;
-use super::settings;
+use super::{data_directory, master_keys, new_store, settings};
 use crate::settings::{ByteSize, RoleSettings, SWITCH, Section, SettingKey, SettingsError, key};
 use clap::{ArgMatches, Command};
+use mooseng_admin::actions::upgrade::own_levels;
 use mooseng_api::{grpc, http, report};
 use mooseng_core::env::Address;
 use mooseng_core::id::ReplicaId;
@@ -149,7 +147,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     raise_open_files_limit();
     config.process.data_path = data_directory::reported_path(&data);
     config.process.host = settings.find(HOST.name)?.unwrap_or_else(host_name);
-    config.process.levels = super::upgrade::own_levels();
+    config.process.levels = own_levels();
     run_server(config.process.restart.clone(), async {
         let reloader = Reloader::new(&settings, |settings| server_config(settings).map(drop))?;
         let env = RealEnv::start(&data)?;

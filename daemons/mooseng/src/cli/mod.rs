@@ -4,7 +4,7 @@
 #![warn(clippy::print_stdout, reason = "panics on a closed pipe: use `output::print_line`")]
 #![allow(clippy::disallowed_methods, reason = "the CLI uses real files, processes and environment variables")]
 
-mod access;
+mod actions;
 mod archive;
 mod audit;
 mod backup;
@@ -13,29 +13,21 @@ mod ca;
 mod cache;
 mod capacity;
 mod chunk;
-mod class;
 mod client;
 mod cluster;
+mod version;
 
-mod conflict;
-mod consent;
 mod console;
 mod copy;
 mod credential;
 mod data_directory;
-mod du;
 mod events;
 mod failure;
-mod federation;
-mod file;
 mod fsck;
 mod gateway;
-mod group;
 mod help;
 mod host;
 mod import;
-mod key;
-mod leader;
 mod manual;
 mod master_keys;
 mod members_file;
@@ -48,26 +40,15 @@ mod ns;
 mod output;
 mod process;
 mod profile;
-mod quota;
-mod rebalance;
 mod redeem;
-mod region;
 mod reload;
 mod report;
 mod restart;
 mod restore;
-mod session;
-mod set;
-mod slot;
-mod snapshot;
-mod status;
 mod top;
 mod trace;
-mod trash;
 mod tree;
 mod up;
-mod upgrade;
-mod volume;
 mod wan;
 mod watch;
 
@@ -75,6 +56,8 @@ use crate::settings::{RoleSettings, Section, SettingsError};
 use clap::ArgMatches;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use failure::CliError;
+use mooseng_admin::action::{to_json, usage_line};
+use mooseng_admin::error::{AdminError, EXIT_ERROR, EXIT_UNKNOWN, ErrorCode, ErrorReply};
 use mooseng_fs::renewal;
 use mooseng_machine::stderr;
 use mount::{fstab, umount};
@@ -107,7 +90,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> u8 {
     }
     let is_check = failure::is_check(&arguments);
     let is_mount = arguments.get(1).is_some_and(|word| word == "mount");
-    let exit = |code| if is_check && code != 0 { failure::EXIT_UNKNOWN } else { code };
+    let exit = |code| if is_check && code != 0 { EXIT_UNKNOWN } else { code };
     let matches = match command().try_get_matches_from(arguments) {
         Ok(matches) => matches,
         Err(error) => return exit(report_usage(&error)),
@@ -117,14 +100,20 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> u8 {
     match result {
         Ok(()) => 0,
         Err(CliError::Reported { exit_code }) => exit_code,
-        Err(CliError::BrokenPipe) => exit(1),
+        Err(CliError::Admin(AdminError::BrokenPipe)) => exit(1),
+        Err(CliError::Admin(AdminError::DryRun(effect))) => {
+            output::print_line(output::escaped(&effect)).map_or(1, |()| 0)
+        }
         Err(failure) => {
+            if tree::wants_json(&matches) {
+                output::announce(to_json(&ErrorReply::of(failure.code(), &failure)));
+            }
             stderr::log_error(&failure);
             match failure {
-                CliError::Found(_) => failure::EXIT_ERROR,
+                CliError::Found(_) => EXIT_ERROR,
                 // As for mount(8), no outcome is unknown.
-                _ if is_mount && failure.is_unanswered() => 1,
-                _ => exit(failure.exit_code()),
+                _ if is_mount && failure.code() == ErrorCode::NoAnswer => 1,
+                _ => exit(failure.code().exit_code()),
             }
         }
     }
@@ -161,15 +150,6 @@ fn value_error(error: &clap::Error) -> Option<String> {
     why.starts_with(&format!("`{value}`")).then(|| format!("{name}: {why}"))
 }
 
-/// Clap's message without its tips and usage text.
-fn one_line(message: &str) -> String {
-    let lines = message.lines().map(str::trim);
-    let advice = ["tip:", "Usage:", "For more information"];
-    let text = lines.take_while(|line| !advice.iter().any(|advice| line.starts_with(advice)));
-    let text = text.filter(|line| !line.is_empty()).collect::<Vec<_>>().join(" ");
-    format!("{}; see --help", text.trim_start_matches("error: "))
-}
-
 /// Resolves a section's settings from flags, environment, configuration file and defaults.
 fn settings(section: &'static Section, matches: &ArgMatches) -> Result<RoleSettings, SettingsError> {
     RoleSettings::resolve(section, &SECTIONS, matches, |name| std::env::var(name).ok())
@@ -181,6 +161,14 @@ mod mentions;
 #[cfg(test)]
 #[path = "tests/pinned.rs"]
 mod pinned;
+#[cfg(test)]
+mod status {
+    mod tests;
+}
+
+fn one_line(message: &str) -> String {
+    format!("{}; see --help", usage_line(message))
+}
 
 #[cfg(test)]
 mod tests {

@@ -31,6 +31,8 @@ use futures::FutureExt;
 use futures::future::{Either, OptionFuture, join, select};
 use health::MountRole;
 use log_file::LogFile;
+use mooseng_admin::actions::session::client_info;
+use mooseng_admin::path::MountOrigin;
 use mooseng_api::{http, report};
 use mooseng_client::mount::Mount;
 use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
@@ -38,7 +40,7 @@ use mooseng_core::identity::Role;
 use mooseng_fuse::{MountPoint, Mounted, Subtree};
 use mooseng_machine::{LogLevel, RealEnv, stderr};
 use mooseng_net::rpc::Revoked;
-use origin::{MountOrigin, OriginSource};
+use origin::OriginSource;
 use request::MountRequest;
 use rustix::process::Signal;
 use source::MountSource;
@@ -186,7 +188,7 @@ fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<(), Cli
     if let Some((token, written)) = token {
         return token::mount(token, written, &request, place.path(), matches.get_flag("background"));
     }
-    request.config.session.client = Some(super::session::client_info("mount", Some(place.path())));
+    request.config.session.client = Some(client_info("mount", Some(place.path())));
     if matches.get_flag("background") && !detached {
         return background::start(std::env::args_os().skip(2));
     }

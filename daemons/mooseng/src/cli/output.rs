@@ -5,23 +5,21 @@ pub(super) use mooseng_admin::words::*;
 pub(super) use mooseng_core::namespace::path_text;
 
 use super::failure::CliError;
+use mooseng_admin::action::to_json;
+use mooseng_admin::context::write_output;
+use serde::Serialize;
 use std::fmt::Display;
-use std::io::{self, Write};
 
 pub(super) fn print_line(line: impl Display) -> Result<(), CliError> {
-    writeln!(io::stdout().lock(), "{line}").map_err(write_error)
+    print_bytes(format!("{line}\n").as_bytes())
 }
 
 pub(super) fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
-    let mut stdout = io::stdout().lock();
-    stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(write_error)
+    Ok(write_output(bytes)?)
 }
 
-fn write_error(error: io::Error) -> CliError {
-    match error.kind() {
-        io::ErrorKind::BrokenPipe => CliError::BrokenPipe,
-        _ => CliError::Other(format!("standard output: {error}")),
-    }
+pub(super) fn print_json(value: &impl Serialize) -> Result<(), CliError> {
+    print_line(format_args!("{:#}", to_json(value)))
 }
 
 /// Prints a line and ignores errors. For processes that must keep running if the pipe closes.

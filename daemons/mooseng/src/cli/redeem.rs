@@ -13,17 +13,6 @@ use std::time::Duration;
 
 const TOKEN_BYTES_MAX: u64 = 64 << 10;
 
-impl From<LeaderError> for CliError {
-    fn from(error: LeaderError) -> Self {
-        let line = escaped(&error.to_string());
-        if matches!(error, LeaderError::TimedOut { .. }) { Self::Unanswered(line) } else { Self::Other(line) }
-    }
-}
-
-/// The help of each argument that names a token.
-pub(super) const TOKEN_HELP: &str =
-    "Where the token is: `-` for standard input, @FILE, or env:NAME for a variable";
-
 /// Whether [`read_token`] takes this argument for the place of a token.
 pub(super) fn is_token_place(argument: &str) -> bool {
     argument == "-" || argument.starts_with('@') || variable(argument).is_some()

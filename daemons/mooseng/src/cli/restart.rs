@@ -3,7 +3,7 @@
 
 use super::failure::CliError;
 use super::process::runtime;
-use super::upgrade::installed_levels;
+use super::version::installed_levels;
 use futures::future::{Either, select};
 use mooseng_machine::{flush_log, stderr};
 use mooseng_net::process::Restart;

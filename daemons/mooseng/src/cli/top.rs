@@ -3,7 +3,7 @@
 use super::client::{self, parse_subcommand, run_client};
 use super::console::Consoles;
 use super::failure::CliError;
-use super::output::{escaped, human_size, or_dash, print_line, table};
+use super::output::{escaped, human_size, or_dash, print_json, print_line, table};
 use super::process::run_until_signal;
 use clap::{ArgMatches, Args, Command};
 use futures::future::select;
@@ -15,7 +15,7 @@ use ratatui::layout::Layout;
 use ratatui::style::{Color, Stylize};
 use ratatui::text::{Line, Text};
 use ratatui::widgets::{Block, RenderDirection, Sparkline};
-use serde_json::json;
+
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal};
 use std::pin::pin;
@@ -47,7 +47,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         let mut consoles = Consoles::find(&env, &settings).await?;
         let top: Top = consoles.ask(Question::Top).await?;
         if options.json {
-            return print_line(format_args!("{:#}", json!(top)));
+            return print_json(&top);
         }
         if options.once || !io::stdout().is_terminal() {
             let tables = tables(&top).map(|lines| lines.join("\n")).join("\n\n");

@@ -1,17 +1,20 @@
 //! `mooseng debug trace`: the slowest calls, and what they waited for.
 
-use super::client::{ClientSettings, parse_subcommand, run_client};
-use super::console::{Consoles, parse_time, seconds_ago};
+use super::client::{parse_subcommand, run_client};
+use super::console::{Consoles, seconds_ago};
 use super::failure::CliError;
-use super::leader::Leader;
 use super::output::{long_duration, or_dash, path_text, print_line, table};
 use clap::{ArgMatches, Args, value_parser};
+use mooseng_admin::action::to_json;
+use mooseng_admin::context::ClientSettings;
+use mooseng_admin::leader::Leader;
 use mooseng_admin::paths::{Links, paths_of};
+use mooseng_admin::value::parse_value;
 use mooseng_console::{Question, Trace, TraceFilter};
 use mooseng_core::env::Net;
 use mooseng_core::identity::Role;
 use mooseng_machine::RealEnv;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -19,7 +22,7 @@ use std::time::Duration;
 #[derive(Args)]
 pub(super) struct TraceOptions {
     /// How far to look back; at most 7d
-    #[arg(long, value_name = "TIME", default_value = "15m", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", default_value = "15m", value_parser = parse_value::<Duration>)]
     since: Duration,
     /// Show only this operation, such as fsync
     #[arg(long)]
@@ -63,8 +66,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         let path = |trace: &Trace| paths.get(trace.inode.as_ref()?).cloned();
         if json {
             let objects = traces.iter().map(|trace| {
-                let mut object = json!(trace);
-                object["path"] = json!(path(trace));
+                let mut object = to_json(&trace);
+                object["path"] = to_json(&path(trace));
                 object
             });
             return print_line(format_args!("{:#}", Value::from_iter(objects)));

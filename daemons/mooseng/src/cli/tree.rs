@@ -1,14 +1,15 @@
 //! The tree of commands. Its words and flags are frozen, except below `debug` and `bench`.
 
 use super::failure::CliError;
-use super::node::{add_disk, bucket, disks, drain, join, label, maintenance, ok_to_stop, replace, retire};
+use super::node::{add_disk, bucket, join};
 use super::{
-    access, audit, backup, bench, ca, cache, capacity, chunk, class, client, cluster, conflict, console,
-    copy, credential, du, events, file, fsck, gateway, group, help, import, key, meta, metalogger, mount,
-    node, ns, profile, quota, rebalance, region, report, restore, session, set, slot, snapshot, status, top,
-    trace, trash, up, upgrade, volume, wan, watch,
+    actions, audit, backup, bench, ca, cache, capacity, chunk, client, cluster, console, copy, credential,
+    events, fsck, gateway, help, import, meta, metalogger, mount, node, ns, profile, report, restore, top,
+    trace, up, version, wan, watch,
 };
 use clap::{ArgMatches, Command};
+use mooseng_admin::actions::ACTIONS;
+use std::collections::BTreeSet;
 
 /// The words of a command, its arguments, and what it does. It may have verbs of its own.
 pub(super) type Entry = (&'static str, fn() -> Command, fn(&ArgMatches) -> Result<(), CliError>);
@@ -30,29 +31,36 @@ const NOUNS: &[(&str, &str)] = &[
     ("disk bucket", "Keep cold data in an S3 bucket"),
     ("config", "List and change the settings of the whole cluster"),
     ("backup", "Save the metadata, and check backups and archives"),
+    ("snapshot", "Create, schedule, compare or remove snapshots of directories"),
+    ("trash", "Restore removed files, or set how long they are kept"),
+    ("quota", "Limit the bytes and inodes of directories, users and groups"),
+    ("class", "Choose redundancy, tiers and compression with storage classes"),
+    ("cluster upgrade", "Follow and finish an upgrade of the servers"),
+    ("cluster session", "List, inspect or evict mounts and other clients"),
+    ("cluster group", "Manage the Raft groups that share the metadata"),
+    ("cluster slot", "Manage which group has which inodes"),
+    ("disk rebalance", "Move parts from full disks to emptier ones"),
+    ("region", "Join clusters, so that they can share volumes"),
+    ("volume", "Manage the directory trees that regions share"),
+    ("volume conflict", "List and resolve the conflicts between regions"),
+    ("export", "Give a client access to one directory, or end that"),
+    ("security credential", "List or revoke credentials"),
+    ("security ca", "Show or replace the cluster's certificate authority"),
+    ("security key", "Create, rotate and destroy the keys that encrypt file data"),
     ("token", "Admit hosts, regions, users and services"),
     ("security", "Manage credentials, the CA, encryption keys and the audit log"),
     ("server", "Run a server"),
     ("debug", "Find the cause of a problem; these commands may change"),
 ];
 
-/// A parent comes before its children.
+/// The commands that are no actions: they need this computer's files, mounts or terminal, or a server's code.
 const COMMANDS: &[Entry] = &[
     ("up", up::command, up::run),
     ("mount", mount::command, mount::run),
-    ("status", status::command, status::run),
-    ("file show", client::command::<file::ShowOptions>, file::show),
-    ("file holders", client::command::<file::holders::HoldersOptions>, file::holders::run),
-    ("file find", client::command::<file::find::FindOptions>, file::find::run),
-    ("file du", client::command::<du::DuOptions>, du::run),
     ("file clone", copy::clone::command, copy::clone::run),
     ("file watch", watch::command, watch::run),
     ("file import", client::command::<import::ImportOptions>, import::run),
     ("file cache", cache::command, cache::run),
-    ("snapshot", snapshot::command, snapshot::run),
-    ("trash", trash::command, trash::run),
-    ("quota", quota::command, quota::run),
-    ("class", class::command, class::run),
     ("cluster init", cluster::init::command, cluster::init::run),
     ("cluster recover", cluster::recover::command, cluster::recover::run),
     ("cluster confirm", client::command::<cluster::confirm::ConfirmOptions>, cluster::confirm::run),
@@ -61,50 +69,16 @@ const COMMANDS: &[Entry] = &[
     ("cluster capacity", capacity::command, capacity::run),
     ("cluster top", top::command, top::run),
     ("cluster events", events::command, events::run),
-    ("cluster upgrade", upgrade::command, upgrade::run),
-    ("cluster session", session::command, session::run),
-    ("cluster group", group::command, group::run),
-    ("cluster slot", slot::command, slot::run),
     ("host join", client::command::<join::JoinOptions>, join::run),
-    ("host ls", client::command::<node::ls::ListOptions>, node::ls::run),
-    ("host rm", client::command::<node::remove::RemoveOptions>, node::remove::run),
-    ("host replace", client::command::<replace::ReplaceOptions>, replace::run),
-    ("host drain", client::command::<drain::HostDrain>, drain::of_host),
-    ("host maintenance", client::command::<maintenance::HostMaintenance>, maintenance::of_host),
-    ("host label", client::command::<label::HostLabel>, label::of_host),
-    ("host ok-to-stop", client::command::<ok_to_stop::HostOkToStop>, ok_to_stop::of_hosts),
     ("disk add", client::command::<add_disk::AddDiskOptions>, add_disk::run),
-    ("disk ls", client::command::<disks::ListOptions>, disks::run),
-    ("disk rm", client::command::<retire::RetireOptions>, retire::run),
-    ("disk drain", client::command::<drain::DiskDrain>, drain::of_disk),
-    ("disk maintenance", client::command::<maintenance::DiskMaintenance>, maintenance::of_disk),
-    ("disk label", client::command::<label::DiskLabel>, label::of_disk),
-    ("disk ok-to-stop", client::command::<ok_to_stop::DiskOkToStop>, ok_to_stop::of_disks),
     ("disk bucket add", client::command::<bucket::AddBucketOptions>, bucket::add),
     ("disk bucket rm", client::command::<bucket::BucketOptions>, bucket::remove),
-    ("disk rebalance", rebalance::command, rebalance::run),
-    ("config ls", client::command::<set::ConfigLs>, set::list),
-    ("config set", client::command::<set::ConfigSet>, set::set),
-    ("config reset", client::command::<set::ConfigReset>, set::reset),
     ("backup create", client::command::<backup::CreateOptions>, backup::create),
-    ("backup ls", client::command::<backup::held::ListOptions>, backup::held::list),
     ("backup show", client::local_command::<backup::ShowOptions>, backup::show),
     ("backup verify", client::local_command::<backup::VerifyOptions>, backup::verify),
     ("backup release", client::command::<backup::held::ReleaseOptions>, backup::held::release),
-    ("region", region::command, region::run),
-    ("volume", volume::command, volume::run),
-    ("volume conflict", conflict::command, conflict::run),
-    ("export", access::command, access::run),
-    ("token create", credential::tokens::create_command, credential::tokens::create),
-    ("token create host", client::command::<node::token::TokenOptions>, node::token::run),
-    ("token create region", client::command::<region::TokenOptions>, region::create_token),
     ("token create console", console::link_command, console::print_links),
-    ("token ls", client::command::<credential::ls::TokenLs>, credential::ls::tokens),
-    ("token rm", client::command::<credential::tokens::RemoveOptions>, credential::tokens::remove),
     ("token redeem", client::command::<credential::tokens::RedeemOptions>, credential::tokens::fetch),
-    ("security credential", credential::command, credential::run),
-    ("security ca", ca::command, ca::run),
-    ("security key", key::command, key::run),
     ("security audit", audit::command, audit::run),
     ("server meta", meta::command, meta::run),
     ("server chunk", chunk::command, chunk::run),
@@ -119,6 +93,9 @@ const COMMANDS: &[Entry] = &[
     ("debug wan", wan::command, wan::run),
     ("bench", bench::command, bench::run),
     ("help", help::command, help::run),
+    ("snapshot rollback", client::command::<copy::rollback::RollbackOptions>, copy::rollback::run),
+    ("trash restore", client::command::<copy::restore::RestoreOptions>, copy::restore::run),
+    ("security ca rotate", client::command::<ca::RotateOptions>, ca::run),
 ];
 
 pub(super) fn is_first_word(word: &str) -> bool {
@@ -128,17 +105,24 @@ pub(super) fn is_first_word(word: &str) -> bool {
 pub(super) fn command() -> Command {
     let program = Command::new("mooseng")
         .about("A distributed POSIX file system")
-        .version(upgrade::version())
+        .version(version::version())
         .disable_help_subcommand(true);
-    let program = with_children(program, "");
+    let program = with_local_parsers(with_children(program, ""));
     let template =
         format!("{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}Options:\n{{options}}\n", overview(&program));
     program.help_template(template)
 }
 
+fn with_local_parsers(command: Command) -> Command {
+    command.mut_args(actions::with_local_parser).mut_subcommands(with_local_parsers)
+}
+
 /// Adds the commands whose words begin with `prefix`.
 fn with_children(mut parent: Command, prefix: &str) -> Command {
-    for (name, ..) in COMMANDS {
+    let names = BTreeSet::from_iter(
+        COMMANDS.iter().map(|(name, ..)| *name).chain(ACTIONS.iter().map(|action| action.name)),
+    );
+    for name in names {
         let Some(word) = name.strip_prefix(prefix).and_then(|rest| rest.split(' ').next()) else { continue };
         if parent.find_subcommand(word).is_none() {
             let words = format!("{prefix}{word}");
@@ -152,6 +136,9 @@ fn with_children(mut parent: Command, prefix: &str) -> Command {
 fn node_of(words: &str) -> Command {
     if let Some((_, command, _)) = COMMANDS.iter().find(|(name, ..)| *name == words) {
         return command();
+    }
+    if let Some(action) = ACTIONS.iter().find(|action| action.name == words) {
+        return actions::command(action);
     }
     let (name, about) = NOUNS.iter().find(|(name, _)| *name == words).expect("each noun has a description");
     Command::new(name).about(about)
@@ -182,6 +169,15 @@ pub(super) fn run(mut matches: &ArgMatches) -> Result<(), CliError> {
             chosen = Some((run, inner));
         }
     }
+    if let Some(action) = ACTIONS.iter().find(|action| action.name == words.join(" ")) {
+        return actions::run(action, matches);
+    }
     let (run, matches) = chosen.expect("clap accepts only known commands");
     run(matches)
+}
+
+pub(super) fn wants_json(matches: &ArgMatches) -> bool {
+    matches
+        .subcommand()
+        .map_or_else(|| matches!(matches.try_get_one("json"), Ok(Some(true))), |(_, inner)| wants_json(inner))
 }

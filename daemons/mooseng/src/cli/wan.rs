@@ -1,14 +1,15 @@
 //! `mooseng debug wan`: cuts and slows the links of `mooseng up --regions`, and kills its regions.
 
-use super::client::parse_subcommand;
+use super::client::{parse_subcommand, with_subcommands};
 use super::failure::CliError;
-use super::federation::{Printout, Rate, parse_rate, with_json};
-use super::node::hosts::parse_lifetime;
-use super::output::{human_size, or_dash, table};
+use super::output::{human_size, or_dash, print_line, table};
 use super::up;
-use clap::{ArgMatches, Command, Subcommand};
+use clap::{Arg, ArgAction, ArgMatches, Command, Subcommand};
+use mooseng_admin::action::to_json;
+use mooseng_admin::actions::federation::{Rate, parse_rate};
+use mooseng_admin::value::parse_value;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+
 use std::time::Duration;
 
 #[derive(Subcommand, Serialize, Deserialize)]
@@ -30,7 +31,7 @@ pub(super) enum WanCommand {
         source: Option<String>,
         target: Option<String>,
         /// The round trip
-        #[arg(long, value_name = "TIME", value_parser = parse_lifetime, required_unless_present = "rate")]
+        #[arg(long, value_name = "TIME", value_parser = parse_value::<Duration>, required_unless_present = "rate")]
         rtt: Option<Duration>,
         /// Bytes per second in each direction, or `none`
         #[arg(long, value_name = "SIZE", value_parser = parse_rate)]
@@ -67,7 +68,8 @@ pub(super) struct LinkState {
 }
 
 pub(super) fn command() -> Command {
-    with_json::<WanCommand>("wan", "Disturb the links and regions of `mooseng up --regions`")
+    let json = Arg::new("json").long("json").action(ArgAction::SetTrue).global(true).help("Print JSON");
+    with_subcommands::<WanCommand>("wan", "Disturb the links and regions of `mooseng up --regions`").arg(json)
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
@@ -86,5 +88,5 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     for LocalRegion { name, .. } in state.regions.iter().filter(|region| !region.running) {
         lines.push(format!("{name} is killed; `mooseng debug wan start {name}` starts it"));
     }
-    Printout { lines, json: json!(state) }.print(matches.get_flag("json"))
+    if matches.get_flag("json") { print_line(to_json(&state)) } else { lines.iter().try_for_each(print_line) }
 }

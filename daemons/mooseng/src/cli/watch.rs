@@ -1,14 +1,14 @@
 //! `mooseng file watch`: prints the changes below a path, or runs a hook for them.
 
-use super::client::{self, ClientSettings, run_client};
+use super::client::{self, run_client};
 use super::failure::CliError;
-use super::ns::path::NsPath;
 use super::output::print_bytes;
 use super::process::stop_signal;
 use super::{credential, renewal, settings};
 use crate::settings::{RoleSettings, Section, key};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use futures::future::{Either, select};
+use mooseng_admin::path::NsPath;
 use mooseng_core::calendar::utc;
 use mooseng_core::env::{Address, async_trait};
 use mooseng_meta_logger::events::{Filter, check_name};
@@ -64,7 +64,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     if !has_path && !moves_name && forgotten.is_none() {
         return Err(CliError::Usage("path: not set; specify what to watch, such as /".to_owned()));
     }
-    run_client(ClientSettings::read(matches)?, async |env, settings| {
+    run_client(client::read_settings(matches)?, async |env, settings| {
         let failed = |error: WatchError| CliError::Other(error.to_string());
         let mut source = match metalogger {
             Some(address) => Source::of(&env, vec![address], ChannelConfig::default()),

@@ -8,9 +8,8 @@
 //! ```
 
 mod file;
-mod value;
 
-pub use value::{ByteSize, FromText, Percent};
+pub use mooseng_admin::value::{ByteSize, FromText, Percent};
 
 use clap::{Arg, ArgMatches, Command, ValueHint};
 use file::ConfigFile;
@@ -126,7 +125,7 @@ impl Section {
         })
     }
 
-    fn variable(&self, name: &str) -> String {
+    pub fn variable(&self, name: &str) -> String {
         let section = if SHARED.contains(&name) { String::new() } else { format!("{}_", self.name) };
         format!("MOOSENG_{section}{name}").replace('-', "_").to_uppercase()
     }

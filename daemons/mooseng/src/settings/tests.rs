@@ -2,7 +2,6 @@
 
 #![allow(clippy::disallowed_methods, reason = "the tests write real configuration files")]
 
-use super::value::ByteSize;
 use super::*;
 use crate::testing::TempDir;
 use mooseng_core::env::Address;

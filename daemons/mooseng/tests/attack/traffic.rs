@@ -5,13 +5,14 @@ use crate::support::{self, WAIT_MAX};
 use bytes::Bytes;
 use futures::future::join;
 use mooseng_core::env::{Address, Authority, Body, Frame, Net, Received};
+use mooseng_core::sync::Mutex;
 use mooseng_machine::X509;
 use mooseng_net::frame::encode_whole;
 use mooseng_net::proto::cluster::{ClusterClient, StatusRequest};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io::Write;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -82,8 +83,8 @@ async fn copy(
 ) {
     let mut buffer = vec![0; 1 << 16];
     while let Ok(length @ 1..) = source.read(&mut buffer).await {
-        let at = seen.lock().expect("no panic").len();
-        seen.lock().expect("no panic").extend(&buffer[..length]);
+        let at = seen.lock().len();
+        seen.lock().extend(&buffer[..length]);
         buffer[..length].get_mut(flip.wrapping_sub(at)).into_iter().for_each(|byte| *byte ^= 1);
         if target.write_all(&buffer[..length]).await.is_err() {
             break;
@@ -123,7 +124,7 @@ pub(super) async fn a_relay_can_neither_read_nor_alter_nor_replay(cluster: &Clus
     config.liveness.silence_max = WAIT_MAX;
     let client = ClusterClient::new(Channel::new(&env, address, config));
     let reply = client.status(&StatusRequest {}, env.clock().now() + WAIT_MAX).await.expect("a reply");
-    let [sent, received] = seen.each_ref().map(|bytes| bytes.lock().expect("no panic").clone());
+    let [sent, received] = seen.each_ref().map(|bytes| bytes.lock().clone());
     assert!(!contains(&sent, config.build.as_bytes()));
     assert!(!contains(&sent, b"operator/admin") && !contains(&received, &reply.groups[0].state_hash));
     // The server answers the first message with a new key, and then cannot decrypt the others.

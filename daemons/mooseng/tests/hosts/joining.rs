@@ -149,7 +149,7 @@ impl Node {
     }
 
     fn hosts(&self) -> Value {
-        serde_json::from_str(&self.run(&["host", "ls", "--json"])).expect("JSON")
+        crate::binary::list_in(self.run(&["host", "ls", "--json"]), "hosts").into()
     }
 
     /// Waits until five hosts vote, at most two in a rack. Returns their numbers in the racks a, b and c.
@@ -362,7 +362,7 @@ fn disks_are_added_and_retired(fourth: &mut Node, admin: &Node) {
 
 fn a_missing_disk_fails_alone_and_returns(node: &Node, disk: &str) {
     let states = || {
-        let disks: Vec<Value> = serde_json::from_str(&node.run(&["disk", "ls", "--json"])).expect("JSON");
+        let disks = crate::binary::list_in(node.run(&["disk", "ls", "--json"]), "disks");
         let own = disks.iter().filter(|disk| disk["host"] == *node.name);
         Vec::from_iter(own.map(|disk| disk["state"].clone()))
     };

@@ -315,8 +315,7 @@ fn eviction_frees_locks_and_leaves_no_stale_cache() {
     let session = || {
         let is_its_own = |session: &Value| session["mount_point"] == evicted.point.as_str();
         let find = || {
-            cluster
-                .json(&["cluster", "session", "ls"])
+            cluster.json(&["cluster", "session", "ls"])["sessions"]
                 .as_array()?
                 .iter()
                 .find(|one| is_its_own(one))
@@ -324,8 +323,9 @@ fn eviction_frees_locks_and_leaves_no_stale_cache() {
         };
         wait_for("the mount is listed", find, Option::is_some).expect("a session")
     };
-    let evict =
-        |session: &Value| cluster.run(&["cluster", "session", "evict", &session["session"].to_string()]);
+    let evict = |session: &Value| {
+        cluster.run(&["cluster", "session", "evict", session["session"].as_str().expect("an ID")])
+    };
     for hangs in [false, true] {
         fs::write(path(&evicted, "cached"), "old").expect("write");
         assert_eq!(fs::read_to_string(path(&evicted, "cached")).expect("read"), "old");
@@ -351,7 +351,7 @@ fn eviction_frees_locks_and_leaves_no_stale_cache() {
         assert_eq!(fs::read_to_string(path(&evicted, "cached")).expect("read"), "newer");
         let unknown = format!(
             "mooseng: session {} does not exist; see `mooseng cluster session ls`\n",
-            listed["session"]
+            listed["session"].as_str().expect("an ID")
         );
         assert_eq!(failure(evict(&listed)), (Some(1), unknown));
     }

@@ -77,7 +77,7 @@ impl Site {
         let is_healthy = |group: &Value| group["state"] == "healthy" && group["voters"] == 3;
         let groups = wait_for(
             "all groups are healthy",
-            || serde_json::from_slice(&list()).unwrap_or_default(),
+            || crate::binary::list_in(list(), "groups"),
             |groups: &Vec<Value>| !groups.is_empty() && groups.iter().all(is_healthy),
         );
         wait_for_complete_changes(&self.addresses(), groups.len() as u64);

@@ -8,6 +8,7 @@ use mooseng_core::checksum::{decode_checksums, encode_checksums, first_bad_leaf,
 use mooseng_core::env::{Address, Body};
 use mooseng_core::id::{PartId, SliceId, Slot};
 use mooseng_core::random::{self, Rng, mix};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_machine::RealEnv;
 use mooseng_net::proto::chunk::{
@@ -17,8 +18,8 @@ use mooseng_net::rpc::{Channel, ChannelConfig};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Stdio;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const KILLS: u32 = 40;
@@ -155,7 +156,7 @@ async fn put_until_killed(
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
                     if caller.put(number).await {
-                        acked.lock().expect("not poisoned").push(number);
+                        acked.lock().push(number);
                         started.notify_one();
                     } else {
                         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -165,7 +166,7 @@ async fn put_until_killed(
         })
         .collect();
     // Count the lifetime from the third acknowledgement, so that a slow machine stores enough parts.
-    while acked.lock().expect("not poisoned").len() < 3 {
+    while acked.lock().len() < 3 {
         started.notified().await;
     }
     tokio::time::sleep(lifetime).await;
@@ -177,7 +178,7 @@ async fn put_until_killed(
         let ended = writer.await;
         assert!(ended.is_err_and(|ended| ended.is_cancelled()), "a writer panicked");
     }
-    std::mem::take(&mut acked.lock().expect("not poisoned"))
+    std::mem::take(&mut acked.lock())
 }
 
 #[test]

@@ -118,7 +118,7 @@ fn confine_and_revoke(mounted: Mounted) {
     a_partial_copy_shows_only_its_range(&mounted, &laptop);
     all_users_are_squashed(&mounted);
     denied_operations_fail(&mounted);
-    let listed = &mounted.cluster.json(&["export", "ls"])[0];
+    let listed = &mounted.cluster.json(&["export", "ls"])["exports"][0];
     assert_eq!((&listed["name"], &listed["path"]), (&"laptop".into(), &"/home/anna".into()));
     let principal = listed["principal"].as_str().expect("a principal");
     assert!(mounted.cluster.run_ok(&["cluster", "session", "ls"]).contains(principal));

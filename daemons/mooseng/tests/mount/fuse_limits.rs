@@ -8,12 +8,13 @@ use fuser::{
     LockOwner, OpenFlags, ReplyAttr, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatx, Request, StatxAttr,
     StatxAttributes, StatxMask,
 };
+use mooseng_core::sync::{Mutex, MutexGuard};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, inotify, open, statx, syncfs};
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 const TTL: Duration = Duration::from_secs(3_600);
@@ -31,14 +32,10 @@ struct Received {
 }
 
 impl MinimalServer {
-    fn received(&self) -> MutexGuard<'_, Received> {
-        self.0.lock().expect("not poisoned")
-    }
-
     fn requests_during<T>(&self, calls: impl FnOnce() -> T) -> Vec<&'static str> {
-        self.received().requests.clear();
+        self.0.lock().requests.clear();
         calls();
-        self.received().requests.clone()
+        self.0.lock().requests.clone()
     }
 }
 
@@ -65,12 +62,12 @@ fn minimal_attr(ino: INodeNo) -> FileAttr {
 
 impl Filesystem for MinimalServer {
     fn lookup(&self, _: &Request, _: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        self.received().requests.push("lookup");
+        self.0.lock().requests.push("lookup");
         reply.entry(&TTL, &minimal_attr(if name == "file" { FILE } else { DIRECTORY }), Generation(0));
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        self.received().requests.push("getattr");
+        self.0.lock().requests.push("getattr");
         reply.attr(&TTL, &minimal_attr(ino));
     }
 
@@ -83,13 +80,13 @@ impl Filesystem for MinimalServer {
         _: StatxMask,
         reply: ReplyStatx,
     ) {
-        self.received().requests.push("statx");
+        self.0.lock().requests.push("statx");
         let attributes = StatxAttributes::IMMUTABLE;
         reply.statx(&TTL, &StatxAttr { attributes, attributes_mask: attributes, ..minimal_attr(ino).into() });
     }
 
     fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
-        self.received().requests.push("open");
+        self.0.lock().requests.push("open");
         reply.opened(FileHandle(0), FopenFlags::empty());
     }
 
@@ -103,11 +100,11 @@ impl Filesystem for MinimalServer {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        self.received().unanswered_releases.push(reply);
+        self.0.lock().unanswered_releases.push(reply);
     }
 
     fn syncfs(&self, _: &Request, _: INodeNo, reply: ReplyEmpty) {
-        self.received().requests.push("syncfs");
+        self.0.lock().requests.push("syncfs");
         reply.ok();
     }
 }
@@ -136,8 +133,8 @@ fn the_kernel_has_the_limits_that_the_manual_lists() {
     assert!(requests.contains(&"open") && !requests.contains(&"syncfs"));
 
     // That file's close has returned without a reply to its RELEASE.
-    wait_until("the release arrives", || !server.received().unanswered_releases.is_empty());
-    server.received().unanswered_releases.drain(..).for_each(ReplyEmpty::ok);
+    wait_until("the release arrives", || !server.0.lock().unanswered_releases.is_empty());
+    server.0.lock().unanswered_releases.drain(..).for_each(ReplyEmpty::ok);
 
     only_a_lookup_moves_a_directory(&server, &session, point.path());
     notifications_do_not_reach_inotify(&session, point.path());

@@ -126,7 +126,7 @@ fn one_group_is_split_and_its_slots_move_while_programs_work() {
     mounted.shell("mkdir -p work/done");
     let [locked, mut orphan] =
         ["locked", "orphan"].map(|name| fs::File::create_new(mounted.path(name)).expect("create"));
-    locked.lock().expect("lock");
+    locked.lock();
     orphan
         .write_all(b"kept")
         .and_then(|()| fs::remove_file(mounted.path("orphan")))
@@ -141,7 +141,10 @@ fn one_group_is_split_and_its_slots_move_while_programs_work() {
         }
         for group in ["4", "1", "3"] {
             cluster.run_ok(&["cluster", "slot", "move", "/", "/work", "/work/done", "--to", group]);
-            assert_eq!(cluster.json(&["cluster", "slot", "ls", "/work"])[0]["group"].to_string(), group);
+            assert_eq!(
+                cluster.json(&["cluster", "slot", "ls", "/work"])["slots"][0]["group"].to_string(),
+                group
+            );
             wait_for_changes();
         }
         assert_eq!(cluster.json(&["cluster", "group", "rm", "3"])["removed"], true);
@@ -206,9 +209,7 @@ fn a_cached_reader_sees_each_append_while_the_slot_moves() {
 
 /// Waits until each group has a leader that all voters follow, and returns the groups.
 fn healthy_groups(cluster: &Cluster) -> Vec<Value> {
-    let list = || {
-        serde_json::from_slice(&cluster.run(&["cluster", "group", "ls", "--json"]).stdout).unwrap_or_default()
-    };
+    let list = || crate::binary::list_in(cluster.run(&["cluster", "group", "ls", "--json"]).stdout, "groups");
     let are_healthy = |groups: &Vec<Value>| {
         let is_healthy = |group: &Value| {
             group["state"] == "healthy" && group["voters"] == SERVERS && group["runs_on"][0]["voter"] == true
@@ -220,10 +221,10 @@ fn healthy_groups(cluster: &Cluster) -> Vec<Value> {
 
 fn commands_show_the_groups(cluster: &Cluster) {
     assert!(healthy_groups(cluster).iter().all(|group| group["slots"] == 1_024));
-    let owned = cluster.json(&["cluster", "slot", "ls"]);
-    let found = cluster.json(&["cluster", "slot", "ls", "/", "/work", "/work/done"]);
+    let owned = &cluster.json(&["cluster", "slot", "ls"])["groups"];
+    let found = &cluster.json(&["cluster", "slot", "ls", "/", "/work", "/work/done"])["slots"];
     assert_eq!(
-        cluster.json(&["cluster", "slot", "ls", &found[1]["slot"].to_string()])[0]["group"],
+        cluster.json(&["cluster", "slot", "ls", &found[1]["slot"].to_string()])["slots"][0]["group"],
         found[1]["group"]
     );
     let groups = [0, 1, 2].map(|index| {

@@ -23,8 +23,9 @@ fn ok(mounted: &Mounted, line: &str) -> String {
 /// One field of each row of a list.
 #[track_caller]
 fn column(mounted: &Mounted, line: &str, field: &str) -> Value {
-    let rows: Vec<Value> = serde_json::from_str(&ok(mounted, &format!("{line} --json"))).expect("JSON");
-    rows.iter().map(|row| row[field].clone()).collect()
+    let reply: Value = serde_json::from_str(&ok(mounted, &format!("{line} --json"))).expect("JSON");
+    let rows = &reply[if line.starts_with("trash") { "entries" } else { "snapshots" }];
+    rows.as_array().expect("a list").iter().map(|row| row[field].clone()).collect()
 }
 
 fn wait_for_figure(mounted: &Mounted, subject: &str, field: &str, expected: u64) {
@@ -105,7 +106,7 @@ fn snapshots_are_compared_and_outlive_their_directory(mounted: &Mounted) {
     assert_eq!(ok(mounted, "snapshot diff /db tuesday monday -0"), "M .\0- n\nw\0+ old\0M table\0");
     let objects = ok(mounted, "snapshot diff /db monday tuesday --json");
     let table: Value = serde_json::from_str(objects.lines().last().expect("a line")).expect("JSON");
-    assert_eq!(table["ranges"], json!([{ "offset": 4_096, "length": 4_096 }]));
+    assert_eq!(table["ranges"], json!([{ "offset_bytes": 4_096, "length_bytes": 4_096 }]));
     wait_for_figure(mounted, "snapshots", "bytes", 4_096);
     let held = || column(mounted, "snapshot ls /db", "bytes");
     wait_for("all groups answer", held, |bytes| *bytes == json!([4_096, 0]));

@@ -19,7 +19,7 @@ fn start(directory: &Path, script: &str) -> KillOnDrop {
 fn session(mounted: &Mounted, point: &str) -> Value {
     let find = || {
         let all = mounted.cluster.json(&["cluster", "session", "ls"]);
-        all.as_array()?.iter().find(|one| one["mount_point"] == point).cloned()
+        all["sessions"].as_array()?.iter().find(|one| one["mount_point"] == point).cloned()
     };
     wait_for("the mount is listed", find, Option::is_some).expect("a session")
 }
@@ -64,7 +64,7 @@ fn closed_files_are_not_counted(mounted: &Mounted) {
     expect(0);
     let holders = || mounted.cluster.json(&["file", "holders", "/a/xaa"]);
     let program = start(reader.point.path(), "exec sleep 1d < $M/a/xaa");
-    let number = expect(1)["session"].to_string();
+    let number = expect(1)["session"].as_str().expect("an ID").to_owned();
     wait_for("the file is open", holders, |list| has(list, point, "open for reading", "/a/xaa"));
     let show = || mounted.cluster.run_ok(&["cluster", "session", "show", &number]);
     wait_for("only that file is listed", show, |text| {
@@ -86,7 +86,7 @@ fn locks_and_their_waiters_are_listed(mounted: &Mounted, path: &str) {
     let has_both =
         |list: &Value| holds(list) && has(list, other.point.as_str(), "waits for an exclusive", path);
     wait_for("the waiter is listed", holders, has_both);
-    let number = session(mounted, mounted.point.as_str())["session"].to_string();
+    let number = session(mounted, mounted.point.as_str())["session"].as_str().expect("an ID").to_owned();
     wait_for(
         "the session shows both",
         || mounted.cluster.json(&["cluster", "session", "show", &number]),

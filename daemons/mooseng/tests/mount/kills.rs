@@ -7,11 +7,11 @@ use super::{ExtraMount, Mounted};
 use crate::support::wait_until;
 use crate::{Cluster, process_with};
 use mooseng_core::random::{self, Rng, mix};
+use mooseng_core::sync::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -69,8 +69,7 @@ fn nothing_synced_is_lost_when_servers_are_killed() {
         // A slow machine continues after the last kill until it has synced enough files.
         for count in 0..=20 * rounds {
             wait_until("another file is synced", || {
-                progress.synced.lock().expect("not poisoned").len() > count
-                    || !progress.errors.lock().expect("not poisoned").is_empty()
+                progress.synced.lock().len() > count || !progress.errors.lock().is_empty()
             });
         }
         stalls
@@ -150,7 +149,7 @@ impl Progress {
             }
             Err(error) => {
                 let line = format!("worker {worker}: {what}: {error} after {:?}", started.elapsed());
-                self.errors.lock().expect("not poisoned").push(line);
+                self.errors.lock().push(line);
                 None
             }
         }
@@ -196,7 +195,7 @@ fn write_files(progress: &Progress, worker: usize, directory: &Path) {
         let synced = progress.timed(worker, "write", || file.write_all(&bytes)).is_some()
             && progress.timed(worker, "fsync", || file.sync_all()).is_some();
         if synced {
-            progress.synced.lock().expect("not poisoned").push(expected);
+            progress.synced.lock().push(expected);
         }
     }
 }
@@ -221,7 +220,7 @@ fn read_files(progress: &Progress, worker: usize, point: &Path) {
     let mut rng = random::stream(u64::from(std::process::id()), "reader", 0, 0);
     while progress.is_running() {
         let file = {
-            let all = progress.synced.lock().expect("not poisoned");
+            let all = progress.synced.lock();
             // Prefer recent files.
             let from = if rng.chance(700_000) { all.len().saturating_sub(20) } else { 0 };
             all.get(from + rng.below((all.len() - from).max(1) as u64) as usize).cloned()

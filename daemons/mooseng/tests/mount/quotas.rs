@@ -18,7 +18,7 @@ const REFUSED: &str = r#"refused() { if out=$(LC_ALL=C "$@" 2>&1); then echo "$*
 #[track_caller]
 fn assert_shows<T: PartialEq<U> + Debug, U: Debug>(mounted: &Mounted, read: impl Fn() -> T, expected: U) {
     let first = read();
-    if mounted.cluster.json(&["cluster", "group", "ls"])[1].is_null() {
+    if mounted.cluster.json(&["cluster", "group", "ls"])["groups"][1].is_null() {
         return assert_eq!(first, expected);
     }
     wait_for("the groups have exchanged their totals", read, |shown| *shown == expected);
@@ -70,7 +70,7 @@ pub(super) fn quotas_are_enforced(mounted: &Mounted) {
          dd if=/dev/urandom of=q/inner/half bs=4096 count=128 conv=notrunc,fsync status=none
          mkdir q/last; refused mkdir q/more; refused touch q/more; mv q/last q/renamed",
     );
-    let listed = mounted.cluster.json(&["quota", "ls"]);
+    let listed = &mounted.cluster.json(&["quota", "ls"])["quotas"];
     assert_eq!(listed[0]["inodes"], json!({ "used": 4, "soft": null, "hard": 4, "grace_end": null }));
     assert!(listed[1]["path"] == "/q/inner" && listed[1]["inodes"]["grace_end"].is_string(), "{listed}");
     assert!(quota("rm /q").status.success());
@@ -78,7 +78,7 @@ pub(super) fn quotas_are_enforced(mounted: &Mounted) {
     set("/q/inner --grace 0s");
     // The first sync reports the data that dd has lost.
     shell("mv big q/; refused touch q/inner/late; rm -r q; sync . || sync .");
-    assert_eq!(mounted.cluster.json(&["quota", "ls"]), json!([]));
+    assert_eq!(mounted.cluster.json(&["quota", "ls"])["quotas"], json!([]));
 }
 
 pub(super) fn a_removed_file_counts_while_it_is_open(mounted: &Mounted) {

@@ -6,6 +6,7 @@ use crate::binary::{failure, run, stdout};
 use crate::support::{KillOnDrop, WAIT_MAX, leave_out, wait_for, wait_until};
 use mooseng_core::env::{Address, Net};
 use mooseng_core::identity::Credential;
+use mooseng_core::sync::Mutex;
 use mooseng_machine::RealEnv;
 use mooseng_net::hosts::{self, LeaderError, LeaderRoute, Token};
 use mooseng_net::proto::hosts::revoke_identity_request::Subject;
@@ -22,7 +23,7 @@ use mooseng_net::telemetry::{
     announce_console, certify_console, create_sign_in, list_consoles, redeem_sign_in,
 };
 use std::process::Command;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 const SYNC_DELAY_MS: u64 = 400;
@@ -37,7 +38,7 @@ impl Telemetry for Reports {
     }
 
     async fn report(&self, _: Call, report: TelemetryReport) -> Result<TelemetryReply, Status> {
-        self.0.lock().expect("lock").push(report);
+        self.0.lock().push(report);
         Ok(TelemetryReply {})
     }
 }
@@ -46,7 +47,7 @@ impl Reports {
     fn any(&self, role: ProcessRole, check: impl Fn(&TelemetryReport) -> bool) -> bool {
         let has_role =
             |report: &TelemetryReport| report.process.as_ref().is_some_and(|own| own.role() == role);
-        self.0.lock().expect("lock").iter().any(|report| has_role(report) && check(report))
+        self.0.lock().iter().any(|report| has_role(report) && check(report))
     }
 }
 

@@ -19,7 +19,7 @@ pub(crate) fn path() -> String {
 pub(crate) fn credential(principal: &str) -> PathBuf {
     std::fs::create_dir_all(CREDENTIALS).expect("mkdir");
     let lock = std::fs::OpenOptions::new().read(true).open(CREDENTIALS).expect("open");
-    lock.lock().expect("flock");
+    lock.lock();
     let authority = LocalAuthority::open(Path::new(CREDENTIALS), ClusterId(7)).expect("a CA");
     let path = authority.ensure(&principal.parse().expect("a principal")).expect("a credential");
     // A child that another thread is starting may hold a copy of the descriptor.
@@ -55,4 +55,10 @@ pub(crate) fn stdout(output: Output) -> String {
 /// The exit code and standard error.
 pub(crate) fn failure(output: Output) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8(output.stderr).expect("UTF-8"))
+}
+
+/// The list under one key of a reply. It is empty if the command has failed.
+pub(crate) fn list_in(reply: impl AsRef<[u8]>, key: &str) -> Vec<serde_json::Value> {
+    let reply: serde_json::Value = serde_json::from_slice(reply.as_ref()).unwrap_or_default();
+    reply[key].as_array().cloned().unwrap_or_default()
 }

@@ -2,9 +2,10 @@
 
 use super::rows::Format;
 use crate::cli::failure::CliError;
-use crate::cli::leader::Leader;
 use crate::cli::output::path_text;
-use crate::cli::{access, credential, session};
+use mooseng_admin::actions::{credential, export, session};
+use mooseng_admin::context::Surface;
+use mooseng_admin::leader::Leader;
 use mooseng_core::calendar::utc;
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::time::WallTime;
@@ -21,16 +22,16 @@ struct Holder {
 }
 
 pub(super) async fn run(leader: &mut Leader, format: Format) -> Result<(), CliError> {
-    let identities = credential::ls::all(leader).await?;
+    let identities = credential::all(leader).await?;
     let mut holders = BTreeMap::<String, Holder>::new();
     for one in identities.credentials {
         holders.entry(one.principal).or_default().expires = one.expires;
     }
-    for (export, _) in access::list(leader).await?.into_iter().filter(|(_, status)| !status.revoked) {
+    for (export, _) in export::list(leader).await?.into_iter().filter(|(_, status)| !status.revoked) {
         let shown = (export.options(), path_text(&export.path));
         holders.entry(export.principal.to_string()).or_default().export = Some(shown);
     }
-    for status in session::list(leader).await? {
+    for status in session::list(leader, Surface::Text).await? {
         let holder = holders.entry(status.principal).or_default();
         holder.sessions += 1;
         holder.peers.extend(status.peer.rsplit_once(':').map(|(host, _)| host.to_owned()));
@@ -54,8 +55,8 @@ pub(super) async fn run(leader: &mut Leader, format: Format) -> Result<(), CliEr
         ]);
     }
     for token in &identities.tokens {
-        let name = format!("token {}", credential::ls::id(token));
-        let access = format!("admits {}", credential::ls::admits(token));
+        let name = format!("token {}", credential::id(token));
+        let access = format!("admits {}", credential::admits(token));
         rows.push([name.into(), access.into(), Value::Null, time(Some(token.expires)), 0.into(), "".into()]);
     }
     format.print(["principal", "access", "path", "expires", "sessions", "peers"], rows)

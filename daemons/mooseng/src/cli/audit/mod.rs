@@ -6,11 +6,12 @@ mod rows;
 mod search;
 mod verify;
 
-use super::client::{ClientSettings, parse_subcommand, run_client, with_subcommands};
+use super::client::{parse_subcommand, run_client, with_subcommands};
 use super::failure::CliError;
-use super::leader::Leader;
-use super::ns::path::NsPath;
 use clap::{ArgMatches, Command, Subcommand};
+use mooseng_admin::context::ClientSettings;
+use mooseng_admin::leader::Leader;
+use mooseng_admin::path::NsPath;
 use mooseng_core::env::Address;
 use mooseng_machine::RealEnv;
 use mooseng_net::metaloggers::SILENT_AFTER;

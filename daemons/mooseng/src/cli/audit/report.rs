@@ -2,9 +2,9 @@
 
 use super::rows::Format;
 use super::search::{Period, each_event};
-use crate::cli::client::ClientSettings;
 use crate::cli::failure::CliError;
-use crate::cli::ns::path::NsPath;
+use mooseng_admin::context::ClientSettings;
+use mooseng_admin::path::NsPath;
 use mooseng_core::calendar::utc;
 use mooseng_core::time::WallTime;
 use mooseng_machine::RealEnv;

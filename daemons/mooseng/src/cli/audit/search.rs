@@ -2,12 +2,12 @@
 
 use super::rows::{Format, print_csv, visible};
 use super::{Metalogger, metaloggers};
-use crate::cli::client::ClientSettings;
-use crate::cli::console::parse_time;
 use crate::cli::failure::CliError;
-use crate::cli::ns::path::NsPath;
 use crate::cli::output::{human_duration, print_line};
 use clap::Args;
+use mooseng_admin::context::ClientSettings;
+use mooseng_admin::path::NsPath;
+use mooseng_admin::value::parse_value;
 use mooseng_core::calendar::{parse_utc, utc};
 use mooseng_core::time::WallTime;
 use mooseng_machine::{RealEnv, stderr};
@@ -89,7 +89,7 @@ pub(super) fn parse_period_end(text: &str) -> Result<PeriodEnd, String> {
         "0000-00-00T00:00:00.000Z".get(start.len()..).filter(|rest| rest.starts_with(['T', ':', '.', 'Z']));
     match rest.and_then(|rest| parse_utc(&format!("{start}{rest}"))) {
         Some(time) => Ok(PeriodEnd::At(time)),
-        None => parse_time(text)
+        None => parse_value(text)
             .map(PeriodEnd::Ago)
             .map_err(|_| "use an age such as 7d, or a time in UTC such as 2027-03-01T14:05".to_owned()),
     }

@@ -1,10 +1,11 @@
 //! `mooseng security audit verify`: checks the event files of each metalogger against the hashes in the root group.
 
 use super::{Metalogger, metaloggers};
-use crate::cli::client::ClientSettings;
-use crate::cli::failure::{CliError, EXIT_ERROR, EXIT_UNKNOWN};
-use crate::cli::leader::Leader;
+use crate::cli::failure::CliError;
 use crate::cli::output::{count, print_line};
+use mooseng_admin::context::ClientSettings;
+use mooseng_admin::error::{EXIT_ERROR, EXIT_UNKNOWN};
+use mooseng_admin::leader::Leader;
 use mooseng_core::calendar::utc;
 use mooseng_core::time::WallTime;
 use mooseng_machine::RealEnv;

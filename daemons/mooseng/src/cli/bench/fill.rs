@@ -1,11 +1,13 @@
 //! The hidden `mooseng bench fill`, which creates empty files through a session, as fast as the servers allow.
 //! The suite runs that of the measured build, which speaks that build's protocol.
 
-use crate::cli::client::{ClientSettings, run_client};
+use crate::cli::client;
+use crate::cli::client::run_client;
 use crate::cli::failure::CliError;
 use crate::cli::output::print_line;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use futures::future::try_join_all;
+use mooseng_admin::error::AdminError;
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Name, Op};
@@ -27,7 +29,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let prefix: &String = matches.get_one("prefix").expect("clap requires it");
     let each = matches.get_one::<u32>("files").expect("clap requires it").div_ceil(STREAMS);
     let is_flat = matches.get_flag("flat");
-    run_client(ClientSettings::read(matches)?, async |env, settings| {
+    run_client(client::read_settings(matches)?, async |env, settings| {
         let session = Session::open(&env, SessionConfig::new(settings.servers)).await?;
         let directories = if is_flat {
             vec![make_directory(&session, prefix.clone()).await?; STREAMS as usize]
@@ -74,6 +76,6 @@ async fn create(session: &Session, path: String, op: impl Fn(Name) -> Op) -> Res
     match session.mutate(&op(name)).await?.outcome {
         Ok(Answer::Attr(attr)) => Ok(attr.inode),
         Ok(_) => Err(CliError::Other(format!("{path}: the reply has no attributes"))),
-        Err(refusal) => Err(CliError::Refused { path, refusal }),
+        Err(refusal) => Err(AdminError::Refused { path, refusal }.into()),
     }
 }

@@ -1,7 +1,7 @@
 //! The compaction worker in a chunk server's process. It is an ordinary client, independent of the chunk
 //! server.
 
-use crate::cli::session::client_info;
+use mooseng_admin::actions::session::client_info;
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_client::SessionConfig;
 use mooseng_client::data::{SliceStore, SliceStoreConfig};

@@ -2,11 +2,11 @@
 
 use crate::cli::backup::leader_client;
 use crate::cli::client::{parse_subcommand, run_client};
-use crate::cli::consent::Consent;
 use crate::cli::failure::CliError;
 use crate::cli::output::print_line;
-
 use clap::{ArgMatches, Args};
+use mooseng_admin::consent::Consent;
+use mooseng_admin::context::Surface;
 use mooseng_meta_server::backup;
 
 const WARNING: &str = "\
@@ -29,7 +29,7 @@ pub(in crate::cli) struct ConfirmOptions {
 pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, options) = parse_subcommand::<ConfirmOptions>(matches)?;
     run_client(settings, async |env, settings| {
-        options.consent.ask(WARNING).await?;
+        options.consent.ask(Surface::Text, WARNING).await?;
         backup::confirm(&mut leader_client(&env, settings), options.force).await?;
         print_line(match options.json {
             true => r#"{"confirmed": true}"#,

@@ -3,16 +3,17 @@
 
 use crate::cli::client::{local_command, parse, run_without_credential};
 use crate::cli::failure::CliError;
-use crate::cli::host::{self, HostFiles, HostOptions, HostPlan, TOKEN_LIFETIME};
+use crate::cli::host::{self, HostFiles, HostOptions, HostPlan};
 use crate::cli::new_store;
-use crate::cli::node::token::{JOIN, new_hosts};
 use crate::cli::output::print_line;
 use clap::{ArgMatches, Args, Command, value_parser};
+use mooseng_admin::actions::token::{JOIN, TOKEN_LIFETIME, new_hosts};
 use mooseng_core::identity::Principal;
 use mooseng_machine::RealEnv;
 use mooseng_meta_server::{CertificateConfig, Founding};
 use mooseng_meta_state::StateConfig;
-use mooseng_meta_state::hosts::{METADATA_HOSTS_MAX, NewHost, chunk_process};
+use mooseng_meta_state::hosts::METADATA_HOSTS_MAX;
+use mooseng_meta_state::hosts::{NewHost, chunk_process};
 use mooseng_net::hosts::{Enrolment, command_with_token};
 use mooseng_storage::JournalConfig;
 use std::fs::File;

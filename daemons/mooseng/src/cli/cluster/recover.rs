@@ -2,7 +2,6 @@
 //! for good.
 
 use crate::cli::backup::{FileTarget, name_file, print_info, read_info};
-use crate::cli::consent::confirm;
 use crate::cli::failure::CliError;
 use crate::cli::meta::{SECTION, journal_config};
 use crate::cli::output::escaped;
@@ -11,6 +10,7 @@ use crate::cli::restore::old_cluster::OldCluster;
 use crate::cli::restore::plan;
 use crate::cli::settings;
 use clap::{Arg, ArgMatches, Command, value_parser};
+use mooseng_admin::consent::confirm;
 use mooseng_core::env::Address;
 use mooseng_machine::{RealEnv, stderr};
 use mooseng_meta_server::{FirstVoter, MetaServerError, Sources, Survivor, is_wildcard};

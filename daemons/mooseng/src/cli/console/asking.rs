@@ -1,9 +1,10 @@
 //! How commands find a console and ask it.
 
-use crate::cli::client::ClientSettings;
 use crate::cli::failure::CliError;
 use crate::cli::output::escaped;
-use crate::settings::FromText;
+use mooseng_admin::action::to_json;
+use mooseng_admin::context::ClientSettings;
+use mooseng_admin::error::AdminError;
 use mooseng_console::Question;
 use mooseng_core::env::{Address, sleep};
 use mooseng_machine::RealEnv;
@@ -12,14 +13,10 @@ use mooseng_net::proto::telemetry::{ConsoleAddress, ConsoleQuestion, TelemetryCl
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
 use mooseng_net::telemetry::{create_sign_in, list_consoles};
 use serde::de::DeserializeOwned;
-use serde_json::json;
+
 use std::time::Duration;
 
 const POLL_PAUSE: Duration = Duration::from_millis(100);
-
-pub(in crate::cli) fn parse_time(text: &str) -> Result<Duration, String> {
-    Duration::from_text(text).map_err(|why| format!("it {why}; use {}", Duration::FORM))
-}
 
 /// In seconds since 1970.
 pub(in crate::cli) fn seconds_ago(env: &RealEnv, time: Duration) -> u32 {
@@ -43,7 +40,7 @@ async fn addresses(env: &RealEnv, settings: &ClientSettings) -> Result<Vec<Conso
     }
     let line =
         "no console is running; read its log, or start one with `mooseng server console --data DIRECTORY`";
-    Err(CliError::Unanswered(line.to_owned()))
+    Err(AdminError::Unanswered(line.to_owned()).into())
 }
 
 /// One for each console, all with the same token.
@@ -73,7 +70,7 @@ impl Consoles {
         &mut self,
         question: Question,
     ) -> Result<T, CliError> {
-        let request = ConsoleQuestion { json: json!(question).to_string() };
+        let request = ConsoleQuestion { json: to_json(&question).to_string() };
         let mut failure = String::new();
         for channel in self.channels.clone() {
             let deadline = self.env.clock().now() + self.timeout;

@@ -5,7 +5,7 @@ use super::{below, failed, problem, run_copier};
 use crate::cli::failure::CliError;
 use crate::cli::output::{count, escaped, print_line};
 use crate::settings::FromText;
-use clap::Args;
+use clap::{ArgMatches, Args};
 use mooseng_client::copier::Files;
 use mooseng_core::history::{VIEWS_NAME, View, name_stem, older_name};
 use mooseng_core::time::WallTime;
@@ -14,6 +14,9 @@ use mooseng_machine::stderr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+/// Bring back a removed file or tree, or all that a directory has lost
+///
+/// This copies the newest removed file of each name, and replaces no name. It needs a mount, but no credential.
 #[derive(Args)]
 pub(in crate::cli) struct RestoreOptions {
     /// Where the file or directory was, or a directory that has lost files; below a mount point
@@ -31,8 +34,12 @@ fn time_ago(text: &str) -> Result<WallTime, String> {
     Ok(WallTime(UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(ago).as_nanos() as i64))
 }
 
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    crate::cli::client::parse::<RestoreOptions>(matches)?.run()
+}
+
 impl RestoreOptions {
-    pub(in crate::cli) fn run(self) -> Result<(), CliError> {
+    fn run(self) -> Result<(), CliError> {
         let path = former_path(LocalPath::new(&self.path)?);
         let (mut base, names) = path.in_mount()?;
         let top = base.open()?;

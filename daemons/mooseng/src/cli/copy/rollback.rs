@@ -2,19 +2,24 @@
 
 use super::path::LocalPath;
 use super::{problem, run_copier};
-use crate::cli::client::{ClientSettings, run_client};
-use crate::cli::consent::Consent;
+use crate::cli::client;
+use crate::cli::client::run_client;
 use crate::cli::failure::CliError;
-use crate::cli::leader::Leader;
-use crate::cli::ns::path::NsPath;
 use crate::cli::output::{count, escaped, print_line};
 use clap::{ArgMatches, Args};
+use mooseng_admin::consent::Consent;
+use mooseng_admin::context::Surface;
+use mooseng_admin::leader::Leader;
+use mooseng_admin::path::NsPath;
 use mooseng_core::history::name_at;
 use mooseng_core::namespace::Name;
 use mooseng_fuse::SystemFiles;
 use mooseng_net::history::{SnapshotClient, SnapshotRoot};
 use std::path::Path;
 
+/// Make a directory equal to a snapshot again, through a mount
+///
+/// This first takes a snapshot of the present state. It is not atomic, so stop the programs that use the directory.
 #[derive(Args)]
 pub(in crate::cli) struct RollbackOptions {
     /// A directory below a mount point
@@ -25,9 +30,13 @@ pub(in crate::cli) struct RollbackOptions {
     consent: Consent,
 }
 
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    client::parse::<RollbackOptions>(matches)?.run(matches)
+}
+
 impl RollbackOptions {
-    pub(in crate::cli) fn run(self, matches: &ArgMatches) -> Result<(), CliError> {
-        let argument = matches.subcommand().and_then(|(_, own)| own.get_raw("directory")?.next());
+    fn run(self, matches: &ArgMatches) -> Result<(), CliError> {
+        let argument = matches.get_raw("directory").and_then(|mut values| values.next());
         let argument = Path::new(argument.unwrap_or_default());
         let Some(mount) = self.directory.mount() else {
             return Err(problem(argument, "is in no mount of MooseNG; name a path below a mount point"));
@@ -44,12 +53,12 @@ impl RollbackOptions {
         }
         let shown = argument.display();
         let mut saved_root = 0;
-        run_client(ClientSettings::read(matches)?, async |env, settings| {
+        run_client(client::read_settings(matches)?, async |env, settings| {
             let effect = format!(
                 "This undoes all changes in {shown} since `{}`. Stop the programs that use it.",
                 self.name
             );
-            self.consent.ask(&effect).await?;
+            self.consent.ask(Surface::Text, &effect).await?;
             mooseng_fuse::sync_mount(&mount.point).map_err(|error| problem(&mount.point, error))?;
             let text =
                 String::from_utf8_lossy(&name_at(b"before-rollback", env.clock().wall())).replace('@', "-");

@@ -20,9 +20,6 @@ pub(super) use services::{
 
 use super::failure::CliError;
 use mooseng_meta_server::MetaServerError;
-use std::time::Duration;
-
-pub(super) const TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
 
 impl From<MetaServerError> for CliError {
     fn from(error: MetaServerError) -> Self {

@@ -5,10 +5,10 @@
 use super::files::{HostConfig, HostFiles, failure_at};
 use super::services::uses_systemd;
 use super::stores;
-use crate::cli::console::parse_time;
 use crate::cli::data_directory::has_store;
 use crate::cli::failure::CliError;
 use clap::{Args, ValueHint, value_parser};
+use mooseng_admin::value::parse_value;
 use mooseng_core::env::Address;
 use mooseng_machine::describe_listen_error;
 use mooseng_meta_state::hosts::{NewHost, check_name};
@@ -59,7 +59,7 @@ pub(in crate::cli) struct HostOptions {
     #[arg(long, value_name = "DIRECTORY", value_hint = ValueHint::DirPath)]
     pub(in crate::cli) root: Option<PathBuf>,
     /// Without systemd, wait until the servers have been started and serve, by default for 2m
-    #[arg(long, value_name = "TIME", require_equals = true, value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", require_equals = true, value_parser = parse_value::<Duration>)]
     pub(in crate::cli) wait: Option<Option<Duration>>,
     /// Do not ask before using the root file system or a new directory, or before replacing a lost store
     #[arg(long)]

@@ -2,12 +2,12 @@
 
 use super::files::publish;
 use super::{HostConfig, HostFiles, failure_at};
-use crate::cli::client::ClientSettings;
 use crate::cli::failure::CliError;
-use crate::cli::leader::Leader;
-use crate::cli::node::hosts::leader_health;
 use crate::cli::output::{escaped, print_line};
 use crate::cli::{credential, members_file};
+use mooseng_admin::actions::host::hosts::leader_health;
+use mooseng_admin::context::ClientSettings;
+use mooseng_admin::leader::Leader;
 use mooseng_admin::verdict::CONSOLE_HOSTS;
 use mooseng_core::env::sleep;
 use mooseng_machine::RealEnv;

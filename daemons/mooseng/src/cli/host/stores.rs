@@ -2,11 +2,11 @@
 
 use super::options::real_path;
 use super::{HostConfig, HostFiles, check_empty, give_to_chunk_server};
-use crate::cli::consent::confirm;
 use crate::cli::data_directory::has_store;
 use crate::cli::failure::CliError;
 use crate::cli::output::print_line;
 use crate::cli::process::create_data_dir;
+use mooseng_admin::consent::confirm;
 use mooseng_core::id::ServerId;
 use mooseng_machine::RealEnv;
 use mooseng_storage::{Identity, Role};
@@ -74,7 +74,7 @@ fn confirm_loss(data: &Path, server: ServerId) -> Result<(), CliError> {
         data.display(),
         server.0
     ))?;
-    confirm()
+    Ok(confirm()?)
 }
 
 /// Asks before a new disk gets a directory that looks like a typo, or like a disk that is not mounted.
@@ -84,7 +84,7 @@ pub(in crate::cli) fn confirm_place(data: &Path) -> Result<(), CliError> {
         "{} {sign}.\nIf a disk belongs there, answer no, and mount it first.",
         data.display()
     ))?;
-    confirm()
+    Ok(confirm()?)
 }
 
 /// Refuses a directory in another server's store. Emptying or replacing that store would destroy both.

@@ -1,10 +1,10 @@
 //! Which storage class each goal or class of MooseFS becomes.
 
 use super::moosefs;
-use crate::cli::client::ClientSettings;
 use crate::cli::failure::CliError;
 use crate::cli::ns::with_namespace;
 use crate::cli::output::escaped;
+use mooseng_admin::context::ClientSettings;
 use mooseng_core::class::{Classes, FileClass, StorageClass};
 use mooseng_meta_state::check_file_class;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +13,10 @@ use std::path::{Path, PathBuf};
 /// Parses an argument of `--map-class`.
 pub(super) fn choice(text: &str) -> Result<(String, String), String> {
     let (goal, class) = text.split_once('=').ok_or("write the goal and its class, as in 3=ec=4+2")?;
-    Ok((goal.to_owned(), crate::cli::class::class_text(class).map_err(|error| error.to_string())?))
+    Ok((
+        goal.to_owned(),
+        mooseng_admin::actions::class::class_text(class).map_err(|error| error.to_string())?,
+    ))
 }
 
 /// That of new data.

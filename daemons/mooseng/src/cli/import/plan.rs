@@ -3,10 +3,10 @@
 use super::classes::ClassTable;
 use super::tree::{Trees, walk};
 use super::{exports, moosefs, problem};
-use crate::cli::client::ClientSettings;
 use crate::cli::failure::CliError;
 use crate::cli::ns::with_namespace;
 use crate::cli::output::{count, escaped, human_size, print_line, table};
+use mooseng_admin::context::ClientSettings;
 use mooseng_core::class::StorageClass;
 use mooseng_core::history::VIEWS_NAME;
 use std::collections::BTreeMap;

@@ -2,14 +2,15 @@
 
 use super::{counter, problem};
 use crate::cli::failure::CliError;
-use crate::cli::ns::path::NsPath;
+use mooseng_admin::path::NsPath;
 use mooseng_core::namespace::Name;
-use rustix::fd::{AsRawFd, OwnedFd};
+use rustix::fd::OwnedFd;
 use rustix::fs::{Mode, OFlags, open, openat};
 use std::ffi::OsString;
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
 use std::ops::Deref;
+use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

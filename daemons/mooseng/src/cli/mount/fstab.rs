@@ -8,6 +8,8 @@ mod manual;
 mod options;
 
 pub(in super::super) use manual::manual_sections;
+#[cfg(test)]
+pub(in super::super) use manual::option_meanings;
 
 use super::super::failure::CliError;
 use super::super::output::announce;

@@ -5,9 +5,10 @@ use futures::future::BoxFuture;
 use mooseng_api::http::{Metrics, Monitored};
 use mooseng_client::mount::{Mount, MountStats};
 use mooseng_core::id::SessionId;
+use mooseng_core::sync::Mutex;
 use mooseng_fuse::MountPoint;
 use mooseng_net::proto::telemetry::ProcessRole;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -25,11 +26,11 @@ impl MountRole {
     }
 
     pub(super) fn set_mount(&self, mount: Arc<Mount>) {
-        *self.mount.lock().unwrap_or_else(PoisonError::into_inner) = Some(mount);
+        *self.mount.lock() = Some(mount);
     }
 
     fn mount(&self) -> Option<Arc<Mount>> {
-        self.mount.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.mount.lock().clone()
     }
 
     async fn check(&self) -> Result<MountStats, String> {

@@ -4,9 +4,8 @@
 use crate::cli::profile::socket::listen;
 use crate::cli::up::connect_to_own;
 use crate::credentials;
+use mooseng_admin::path::MountOrigin;
 use mooseng_net::rpc::route::MemberList;
-use serde::{Deserialize, Serialize};
-use std::ffi::OsString;
 use std::io::{self, BufReader};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::SocketAddr;
@@ -20,18 +19,6 @@ use tokio::time::{sleep, timeout};
 const PREFIX: &str = "mooseng-origin-";
 const SEND_MAX: Duration = Duration::from_secs(1);
 const FAILURE_PAUSE: Duration = Duration::from_millis(10);
-
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(in crate::cli) struct MountOrigin {
-    pub(in crate::cli) servers: Vec<String>,
-    /// An absolute path.
-    pub(in crate::cli) credential: OsString,
-    /// The CAs of that credential, which other users cannot read.
-    pub(in crate::cli) authorities: Vec<Vec<u8>>,
-    /// The path that `inode` had when it was mounted or exported.
-    pub(in crate::cli) directory: Vec<u8>,
-    pub(in crate::cli) inode: u64,
-}
 
 /// The servers and the CAs change while a mount runs.
 #[derive(Clone)]

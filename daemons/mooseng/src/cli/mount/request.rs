@@ -1,12 +1,12 @@
 //! The settings of one mount, checked before anything is started.
 
 use super::super::failure::CliError;
-use super::super::ns::path::NsPath;
 use super::super::{SECTIONS, client, credential, host, reload, settings};
 use super::source::MountSource;
 use super::{ROLES, SECTION};
 use crate::settings::{RoleSettings, SettingsError};
 use clap::ArgMatches;
+use mooseng_admin::path::NsPath;
 use mooseng_client::cache::CacheConfig;
 use mooseng_client::mount::MountConfig;
 use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
@@ -69,7 +69,12 @@ impl MountRequest {
             ..SessionConfig::new(credential::servers(&settings, &ROLES)?)
         });
         config.session.cache = Some(CacheConfig { bytes_max: settings.memory_budget("cache-budget")? });
-        let options: KernelOptions = settings.find("options")?.unwrap_or_default();
+        let options: KernelOptions = settings
+            .text("options")
+            .map(str::parse)
+            .transpose()
+            .map_err(|why: String| settings.invalid("options", &why, "mount(8) options, like ro,noexec"))?
+            .unwrap_or_default();
         config.file.is_lazy = settings.get("lazy-io")?;
         config.atime.mode = options.atime_mode();
         let abort_after = settings

@@ -1,8 +1,8 @@
 //! What to mount: the first field of a line in /etc/fstab.
 
-use super::super::ns::path::NsPath;
 use super::super::redeem::{is_token_place, parse_token};
 use crate::settings::FromText;
+use mooseng_admin::path::NsPath;
 use mooseng_core::env::Address;
 use mooseng_net::hosts::Token;
 use std::str::FromStr;

@@ -1,17 +1,15 @@
 //! `mooseng disk add`: gives this host's chunk server more disks, or replaces a lost store. Nothing restarts.
 
-use super::hosts::leader_health;
-use crate::cli::client::parse_subcommand;
-use crate::cli::client::run_without_credential;
-use crate::cli::console::parse_time;
+use crate::cli::client::{parse_subcommand, run_without_credential};
 use crate::cli::failure::CliError;
 use crate::cli::host::{
     self, CHUNK_PORT, DiskFile, DiskPlan, HostConfig, HostFiles, check_empty, check_port, check_usable,
     stores,
 };
 use crate::cli::output::print_line;
-use clap::ArgMatches;
-use clap::{Args, ValueHint, value_parser};
+use clap::{ArgMatches, Args, ValueHint, value_parser};
+use mooseng_admin::actions::host::hosts::leader_health;
+use mooseng_admin::value::parse_value;
 use mooseng_core::env::Address;
 use mooseng_core::id::ServerId;
 use mooseng_net::hosts::{LeaderError, LeaderRoute, add_disk};
@@ -36,7 +34,7 @@ pub(in crate::cli) struct AddDiskOptions {
     #[arg(long, value_name = "DIRECTORY", value_hint = ValueHint::DirPath)]
     root: Option<PathBuf>,
     /// Without systemd, wait until the server has been started and serves, by default for 2m
-    #[arg(long, value_name = "TIME", require_equals = true, value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", require_equals = true, value_parser = parse_value::<Duration>)]
     wait: Option<Option<Duration>>,
     /// Do not ask before using the root file system or a new directory, or before replacing a lost store
     #[arg(long)]

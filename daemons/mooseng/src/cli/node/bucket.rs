@@ -1,17 +1,19 @@
 //! `mooseng disk bucket add` and `rm`: let this host's chunk server serve a bucket, or end that.
 
-use super::hosts::leader_health;
-use crate::cli::client::{ClientSettings, parse_subcommand, run_client};
-use crate::cli::consent::Consent;
+use crate::cli::client::{parse_subcommand, run_client};
 use crate::cli::failure::CliError;
 use crate::cli::host::{BucketFile, HostFiles, disk_files, failure_at, give_to_chunk_server, sync_ancestors};
-use crate::cli::leader::Leader;
 use crate::cli::output::{escaped, print_line};
 use crate::cli::process::create_dir;
 use crate::credentials::write_secret;
 use crate::s3::{S3Access, S3Bucket, S3Secret};
 use clap::{ArgMatches, Args, ValueHint};
+
+use mooseng_admin::actions::host::hosts::leader_health;
+use mooseng_admin::consent::Consent;
+use mooseng_admin::context::{ClientSettings, Surface};
 use mooseng_admin::disks::label_names;
+use mooseng_admin::leader::Leader;
 use mooseng_admin::words::human_size;
 use mooseng_chunk::BucketIdentity;
 use mooseng_core::env::{Bucket, BucketError};
@@ -93,7 +95,7 @@ impl Target {
         let status = self.leader.call(async |admin, deadline| {
             ClusterClient::new(admin.channel().clone()).status(&StatusRequest {}, deadline).await
         });
-        status.await
+        Ok(status.await?)
     }
 
     /// Lets the chunk servers serve this bucket under the label, or none. Only an operator may order that.
@@ -103,7 +105,8 @@ impl Target {
             None => self.report().await?.chunk_servers.iter().map(|disk| disk.process).collect(),
         };
         let request = SetBucketRequest { label: label.to_string(), bucket, servers: Vec::from_iter(servers) };
-        self.leader.call(async |admin, deadline| admin.set_bucket(&request, deadline).await).await.map(drop)
+        self.leader.call(async |admin, deadline| admin.set_bucket(&request, deadline).await).await?;
+        Ok(())
     }
 
     async fn wait_until_served(&mut self, bucket: u64) -> Result<(), CliError> {
@@ -246,13 +249,13 @@ async fn claim(
             human_size(other.bytes),
             options.url
         );
-        options.bucket.consent.ask(&effect).await?;
+        options.bucket.consent.ask(Surface::Text, &effect).await?;
     }
     let status = target.status().await?;
     if found.is_some() && known.is_empty() && status.generation > 0 {
         let effect = "This cluster was restored. It will DELETE the objects that it does not need, also if the \
                       original cluster still runs. For a trial, use a copy of the bucket.";
-        options.bucket.consent.ask(effect).await?;
+        options.bucket.consent.ask(Surface::Text, effect).await?;
     }
     options.bucket.consent.announce(&format!("This host would serve {} as {label}.", options.url))?;
     let drawn =
@@ -280,7 +283,7 @@ pub(in crate::cli) fn remove(matches: &ArgMatches) -> Result<(), CliError> {
                 let size = human_size(bucket.bytes);
                 let effect =
                     format!("No other host serves {label}. Reads of its {size} will wait until one does.");
-                options.consent.ask(&effect).await?;
+                options.consent.ask(Surface::Text, &effect).await?;
             }
         }
         options.consent.announce(&format!("This host would stop serving {label}."))?;

@@ -1,16 +1,15 @@
 //! `mooseng host join`: makes this computer a host of a cluster. Numbers, certificates and roles come from the leader.
 
-use super::hosts::list;
-use super::remove::{BRIEF_WAIT, Departure, follow};
-use crate::cli::client::parse_subcommand;
-use crate::cli::client::run_without_credential;
+use crate::cli::client::{parse_subcommand, run_without_credential};
 use crate::cli::failure::CliError;
 use crate::cli::host::{self, HostConfig, HostFiles, HostOptions, HostPlan};
 use crate::cli::output::print_line;
-use crate::cli::redeem::{TOKEN_HELP, nonce, parse_token};
+use crate::cli::redeem::{nonce, parse_token};
 use crate::credentials;
-use clap::ArgMatches;
-use clap::Args;
+use clap::{ArgMatches, Args};
+use mooseng_admin::actions::host::hosts::list_hosts;
+use mooseng_admin::actions::host::remove::{BRIEF_WAIT, Departure, follow};
+use mooseng_admin::actions::token::TOKEN_HELP;
 use mooseng_core::env::Net;
 use mooseng_machine::{RealEnv, stderr};
 use mooseng_net::hosts::{self, Enrolment, LeaderError, LeaderRoute, Token};
@@ -171,7 +170,9 @@ async fn return_to_cluster(
 
 async fn report_replacement(env: &RealEnv, files: &HostFiles, config: &HostConfig) -> Result<(), CliError> {
     let (leader, own) = (&mut host::leader(env, files, config)?, config.number.0);
-    let Some(old) = list(leader).await?.into_iter().find(|host| host.successor == own) else { return Ok(()) };
+    let Some(old) = list_hosts(leader).await?.into_iter().find(|host| host.successor == own) else {
+        return Ok(());
+    };
     let mut departure = follow(leader, old.number, Some(BRIEF_WAIT)).await?;
     for _ in 0..CATCH_UP_ROUNDS {
         if departure.has_replica() {

@@ -2,35 +2,18 @@
 //!
 //! Nothing here sends a request through the kernel, so a command works on a file whose system calls hang.
 
-use super::Namespace;
-use super::path::{CLUSTER_PREFIX, NsPath, PathOr};
 use crate::cli::failure::CliError;
-use crate::cli::mount::origin::{self, MountOrigin};
+use crate::cli::mount::origin;
 use clap::ArgMatches;
+use mooseng_admin::error::AdminError;
+use mooseng_admin::namespace::Namespace;
+use mooseng_admin::path::{Anchor, CLUSTER_PREFIX, MountOrigin, NamedMount, NsPath, PathOr};
 use mooseng_core::id::Slot;
 use mooseng_fuse::MountedPath;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
 const WORKING_DIRECTORY: &str = "/proc/self/cwd";
-
-/// The mount through which an argument has named its path.
-#[derive(PartialEq, Eq, Debug)]
-pub(in crate::cli) struct NamedMount {
-    pub(in crate::cli) origin: MountOrigin,
-    pub(in crate::cli) point: PathBuf,
-    /// An absolute argument, read as a path of a cluster.
-    pub(in crate::cli) other_meaning: Option<NsPath>,
-    anchors: Vec<Anchor>,
-}
-
-/// A directory from which the kernel would look the argument up. Its name there is outdated if another mount has moved it.
-#[derive(PartialEq, Eq, Debug)]
-struct Anchor {
-    name: &'static str,
-    path: NsPath,
-    inode: u64,
-}
 
 /// The cluster's path for an argument, or `None` if it is in no mount.
 pub(super) fn translate(argument: &Path) -> Result<Option<NsPath>, String> {
@@ -133,12 +116,24 @@ pub(in crate::cli) async fn check(
 }
 
 /// The inode at a path, if the session can reach it.
-pub(in crate::cli) async fn find(namespace: &Namespace, path: &NsPath) -> Result<Option<u64>, CliError> {
+pub(in crate::cli) async fn find(namespace: &Namespace, path: &NsPath) -> Result<Option<u64>, AdminError> {
     if namespace.below_export(path).is_err() {
         return Ok(None);
     }
     match namespace.find(path).await {
-        Err(CliError::Refused { .. }) => Ok(None),
+        Err(AdminError::Refused { .. }) => Ok(None),
         found => found.map(|attr| Some(attr.inode.raw())),
+    }
+}
+
+/// Takes a path below a mount point of this computer, or else one of the cluster.
+pub(in crate::cli) fn read_path(argument: &Path) -> Result<NsPath, String> {
+    if argument.as_os_str().as_bytes().starts_with(CLUSTER_PREFIX.as_bytes()) {
+        return NsPath::from_argument(argument);
+    }
+    match translate(argument)? {
+        Some(path) => Ok(path),
+        None if argument.is_absolute() => NsPath::from_argument(argument),
+        None => Err("the path must start with `/`, or lie below a mount point of MooseNG".to_owned()),
     }
 }

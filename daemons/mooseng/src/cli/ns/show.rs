@@ -1,21 +1,11 @@
 //! Formats attributes and directory entries.
 
+use mooseng_admin::namespace::kind_name;
 use mooseng_core::class::Classes;
 use mooseng_core::namespace::{Attr, DirEntry, FileKind};
 use mooseng_machine::calendar::utc;
-use serde_json::{Value, json};
-
-pub(in crate::cli) fn kind_name(kind: FileKind) -> &'static str {
-    match kind {
-        FileKind::Regular => "file",
-        FileKind::Directory => "directory",
-        FileKind::Symlink => "symlink",
-        FileKind::Fifo => "fifo",
-        FileKind::Socket => "socket",
-        FileKind::CharDevice => "character device",
-        FileKind::BlockDevice => "block device",
-    }
-}
+use serde::Serialize;
+use serde_json::json;
 
 fn kind_letter(kind: FileKind) -> char {
     match kind {
@@ -59,25 +49,45 @@ pub(super) fn attr_lines(attr: &Attr, class: &str) -> String {
     )
 }
 
-/// Inode numbers are strings, because many JSON parsers cannot represent 64-bit integers.
-pub(super) fn attr_json(attr: &Attr, class: &str) -> Value {
-    json!({
-        "inode": attr.inode.raw().to_string(),
-        "kind": kind_name(attr.kind),
-        "mode": format!("{:04o}", attr.mode),
-        "links": attr.links,
-        "uid": attr.uid,
-        "gid": attr.gid,
-        "size": attr.size,
-        "atime": utc(attr.atime),
-        "mtime": utc(attr.mtime),
-        "ctime": utc(attr.ctime),
-        "version": attr.version,
-        "class": class,
-        "blocks": attr.blocks,
-        "rdev": attr.rdev,
-        "flags": attr.flags.bits(),
-    })
+#[derive(Serialize)]
+pub(super) struct Attributes {
+    inode: String,
+    kind: &'static str,
+    mode: String,
+    links: u32,
+    uid: u32,
+    gid: u32,
+    size: u64,
+    atime: String,
+    mtime: String,
+    ctime: String,
+    version: u64,
+    class: String,
+    blocks: u64,
+    rdev: u32,
+    flags: u8,
+}
+
+impl Attributes {
+    pub(super) fn of(attr: &Attr, class: String) -> Self {
+        Self {
+            inode: attr.inode.raw().to_string(),
+            kind: kind_name(attr.kind),
+            mode: format!("{:04o}", attr.mode),
+            links: attr.links,
+            uid: attr.uid,
+            gid: attr.gid,
+            size: attr.size,
+            atime: utc(attr.atime),
+            mtime: utc(attr.mtime),
+            ctime: utc(attr.ctime),
+            version: attr.version,
+            class,
+            blocks: attr.blocks,
+            rdev: attr.rdev,
+            flags: attr.flags.bits(),
+        }
+    }
 }
 
 /// One line of a listing: the name, with attributes if given. In JSON, one object.
@@ -85,7 +95,7 @@ pub(super) fn entry(entry: &DirEntry, attr: Option<&Attr>, classes: &Classes, js
     let name = mooseng_core::namespace::path_text(entry.name.as_bytes());
     match attr {
         Some(attr) if json => {
-            json!({ "name": name, "attr": attr_json(attr, &classes.name_of(attr.class)) }).to_string()
+            json!({ "name": name, "attr": Attributes::of(attr, classes.name_of(attr.class)) }).to_string()
         }
         Some(Attr { kind, mode, links, uid, gid, size, mtime, .. }) => {
             let letters = mode_letters(*kind, *mode);

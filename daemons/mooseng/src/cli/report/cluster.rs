@@ -1,19 +1,23 @@
 //! Collects what concerns the whole cluster: from all servers, from the leader if there is one, and from a console.
 
 use super::Report;
-use crate::cli::client::ClientSettings;
 use crate::cli::console::{Consoles, seconds_ago};
+use crate::cli::events;
 use crate::cli::failure::CliError;
-use crate::cli::leader::Leader;
-use crate::cli::{events, session, status};
-use mooseng_admin::json;
+use mooseng_admin::action::to_json;
+use mooseng_admin::actions::session;
+use mooseng_admin::actions::session::ListedSession;
+use mooseng_admin::context::{Admin, ClientSettings, Surface};
+use mooseng_admin::leader::Leader;
+use mooseng_admin::status;
+use mooseng_admin::status::ClusterStatus;
 use mooseng_admin::survey::{IncompleteFile, Survey};
 use mooseng_admin::verdict::Verdict;
 use mooseng_console::{Event, EventFilter, Question, Top, TraceFilter};
 use mooseng_machine::RealEnv;
 use mooseng_net::proto::admin::ListSettingsRequest;
 use mooseng_volume::Phase;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::time::Duration;
 
 const EVENTS_MAX: usize = 10_000;
@@ -24,14 +28,14 @@ pub(super) async fn collect(
     env: &RealEnv,
     settings: &ClientSettings,
 ) -> Result<Survey, CliError> {
-    let mut survey = status::survey(env, settings).await?;
+    let mut survey = Admin::new(env.clone(), settings.clone(), Surface::Text).survey().await?;
     if !report.has_file_names {
         remove_names(&mut survey);
     }
     let verdict = Verdict::of(&survey);
     let lines = [status::text::summary(&verdict), status::text::servers(&survey)].concat();
     report.texts.insert("status.txt".to_owned(), lines.join("\n") + "\n");
-    report.texts.insert("status.json".to_owned(), pretty(json::report(&survey, &verdict)));
+    report.texts.insert("status.json".to_owned(), pretty(to_json(&ClusterStatus::of(&survey, &verdict))));
     // A server that hangs would cost each further call its timeout.
     let answering = survey.servers.iter().filter(|server| server.status.is_ok());
     let settings = ClientSettings {
@@ -86,7 +90,7 @@ async fn cluster_settings(leader: &mut Leader) -> Result<Value, CliError> {
 }
 
 async fn sessions(leader: &mut Leader, has_file_names: bool) -> Result<Value, CliError> {
-    let mut sessions = session::list(leader).await?;
+    let mut sessions = session::list(leader, Surface::Text).await?;
     if !has_file_names {
         // A mount point is often named after the directory that it shows.
         sessions
@@ -94,7 +98,7 @@ async fn sessions(leader: &mut Leader, has_file_names: bool) -> Result<Value, Cl
             .flat_map(|status| &mut status.client)
             .for_each(|client| client.mount_point.clear());
     }
-    Ok(sessions.iter().map(session::session_json).collect())
+    Ok(sessions.iter().map(|status| to_json(&ListedSession::of(status))).collect())
 }
 
 async fn ask_console(report: &mut Report, env: &RealEnv, settings: &ClientSettings) -> Result<(), CliError> {
@@ -118,7 +122,7 @@ async fn ask_console(report: &mut Report, env: &RealEnv, settings: &ClientSettin
     };
     report.add("slow-calls.json", consoles.ask(Question::Traces(filter)).await.map(pretty));
     let by_session =
-        |top: Top| pretty(top.clients.into_iter().map(|row| (row.name, json!(row.load))).collect());
+        |top: Top| pretty(top.clients.into_iter().map(|row| (row.name, to_json(&row.load))).collect());
     report.add("mount-load.json", consoles.ask(Question::Top).await.map(by_session));
     Ok(())
 }

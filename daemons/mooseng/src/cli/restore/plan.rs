@@ -2,7 +2,7 @@
 
 use crate::cli::backup;
 use crate::cli::failure::CliError;
-use crate::cli::output::{count, escaped, human_size, path_text, print_line, table};
+use crate::cli::output::{count, escaped, human_size, path_text, print_json, print_line, table};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use futures::future::join_all;
 use mooseng_core::identity::Principal;
@@ -15,7 +15,7 @@ use mooseng_meta_state::hosts::{self, HostCommand};
 use mooseng_meta_state::image::image;
 use mooseng_meta_state::{State, check};
 use mooseng_storage::JournalConfig;
-use serde_json::{Value, json};
+use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -115,7 +115,7 @@ pub(in crate::cli) async fn check_space(
 
 pub(in crate::cli) fn describe(plan: &Regrouped, matches: &ArgMatches) -> Result<(), CliError> {
     match matches.get_flag("json") {
-        true => print_line(format_args!("{:#}", to_json(plan))),
+        true => print_json(&Description::of(plan)),
         false => lines(plan).iter().try_for_each(print_line),
     }
 }
@@ -197,23 +197,64 @@ fn lines(plan: &Regrouped) -> Vec<String> {
     lines
 }
 
-fn to_json(plan: &Regrouped) -> Value {
-    let used = plan.used.iter().map(|copy| {
-        json!({ "group": copy.group.0, "slots": copy.slots, "time": utc(copy.time), "source": copy.source })
-    });
-    let found = plan.relinked.found.iter().map(|(directory, inodes)| (format!("/{directory}"), *inodes));
-    json!({
-        "copies": used.collect::<Value>(),
-        "groups": plan.states.len(),
-        "inodes": inodes(plan),
-        "missing_slots": plan.missing_slots,
-        "keyless_slices": keyless_slices(plan),
-        "keys_of_other_masters": plan.keys_of_other_masters,
-        "dropped_names": plan.relinked.dropped_names,
-        "corrected_inodes": plan.relinked.corrected_inodes,
-        "dropped_snapshots": dropped_snapshots(plan).map(|[path, name]| json!({"path": path, "name": name})).collect::<Value>(),
-        "found": found.collect::<Value>(),
-        "valid_credentials": credentials(plan),
-        "exports": exports(plan),
-    })
+#[derive(Serialize)]
+struct Description {
+    copies: Vec<UsedCopy>,
+    groups: usize,
+    inodes: u64,
+    missing_slots: usize,
+    keyless_slices: u64,
+    keys_of_other_masters: u64,
+    dropped_names: u64,
+    corrected_inodes: u64,
+    dropped_snapshots: Vec<DroppedSnapshot>,
+    found: BTreeMap<String, usize>,
+    valid_credentials: Vec<String>,
+    exports: BTreeMap<String, String>,
+}
+
+impl Description {
+    fn of(plan: &Regrouped) -> Self {
+        let used = plan.used.iter().map(|copy| UsedCopy {
+            group: copy.group.0,
+            slots: copy.slots,
+            time: utc(copy.time),
+            source: copy.source.clone(),
+        });
+        Self {
+            copies: used.collect(),
+            groups: plan.states.len(),
+            inodes: inodes(plan),
+            missing_slots: plan.missing_slots,
+            keyless_slices: keyless_slices(plan),
+            keys_of_other_masters: plan.keys_of_other_masters,
+            dropped_names: plan.relinked.dropped_names,
+            corrected_inodes: plan.relinked.corrected_inodes,
+            dropped_snapshots: dropped_snapshots(plan)
+                .map(|[path, name]| DroppedSnapshot { path, name })
+                .collect(),
+            found: plan
+                .relinked
+                .found
+                .iter()
+                .map(|(directory, inodes)| (format!("/{directory}"), *inodes))
+                .collect(),
+            valid_credentials: credentials(plan),
+            exports: exports(plan),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct UsedCopy {
+    group: u64,
+    slots: usize,
+    time: String,
+    source: String,
+}
+
+#[derive(Serialize)]
+struct DroppedSnapshot {
+    path: String,
+    name: String,
 }

@@ -7,8 +7,9 @@ mod metaloggers;
 mod regions;
 mod stores;
 
-use super::text;
-use mooseng_admin::json;
+use mooseng_admin::action::to_json;
+use mooseng_admin::status::ClusterStatus;
+use mooseng_admin::status::text;
 use mooseng_admin::survey::{IncompleteFile, MetaReplies, Survey};
 use mooseng_admin::verdict::{Level, Verdict};
 use mooseng_core::env::Address;
@@ -167,7 +168,7 @@ fn check(level: Level, phrase: &str, fault: impl FnOnce(&mut Survey)) {
     fault(&mut survey);
     let (verdict, text) = (Verdict::of(&survey), printed(&survey));
     assert_eq!((verdict.level(), text.lines().next()), (level, Some(level.word())), "{text}");
-    assert_eq!(json::report(&survey, &verdict)["health"], level.word());
+    assert_eq!(status_json(&survey, &verdict)["health"], level.word());
     assert!(text.split_whitespace().collect::<Vec<_>>().join(" ").contains(phrase), "{text}");
     assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
     for command in text.split('`').skip(1).step_by(2) {
@@ -378,7 +379,7 @@ fn a_rotation_of_the_ca_is_a_warning_only_if_it_is_stuck() {
     ] {
         check(level, phrase, |survey| {
             report(survey).rotation = Some(rotation);
-            assert_eq!(json::report(survey, &Verdict::of(survey))["ca_rotation"]["step"], 2);
+            assert_eq!(status_json(survey, &Verdict::of(survey))["ca_rotation"]["step"], 2);
         });
     }
 }
@@ -578,4 +579,8 @@ fn each_of_several_groups_is_judged() {
     check(Level::Warning, "a voter is missing in group 3;", |replica| {
         replica.leader = u64::from(replica.replica != 2)
     });
+}
+
+fn status_json(survey: &Survey, verdict: &Verdict) -> serde_json::Value {
+    to_json(&ClusterStatus::of(survey, verdict))
 }

@@ -1,9 +1,9 @@
 //! Waits for the chunk servers of a starting cluster. Until they report, files get fewer parts than their class asks
 //! for, and `status` does not know the new ones.
 
-use crate::cli::client::ClientSettings;
-use crate::cli::leader::Leader;
-use crate::cli::node;
+use mooseng_admin::actions::host::chunk_servers::report;
+use mooseng_admin::context::ClientSettings;
+use mooseng_admin::leader::Leader;
 use mooseng_core::env::Address;
 use mooseng_core::id::ServerId;
 use mooseng_machine::{RealEnv, stderr};
@@ -21,9 +21,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) async fn wait(env: &RealEnv, servers: Vec<Address>, mut awaited: Vec<ServerId>) {
     let leader = &mut Leader::new(env, ClientSettings { servers, timeout: CALL_MAX, credential: None });
     let poll = async {
-        let hosts = node::hosts::list(leader).await.unwrap_or_default();
+        let hosts = mooseng_admin::actions::host::hosts::list_hosts(leader).await.unwrap_or_default();
         loop {
-            if let Ok(report) = node::report(leader).await {
+            if let Ok(report) = report(leader).await {
                 awaited.retain(|server| is_awaited(*server, &hosts, &report));
             }
             if awaited.is_empty() {

@@ -3,10 +3,10 @@
 use super::claim::Port;
 use super::supervisor::ProcessSpec;
 use super::{Cluster, credentials};
-use crate::cli::client::ClientSettings;
 use crate::cli::console::{PORT, REPORT_PORT, links};
 use crate::cli::output::announce;
 use crate::settings::{RoleSettings, SettingKey, SettingsError, key};
+use mooseng_admin::context::ClientSettings;
 use mooseng_core::env::Address;
 use mooseng_machine::RealEnv;
 use std::ffi::OsString;

@@ -10,11 +10,12 @@ use crate::mount::can_mount;
 use crate::support::{TempDir, wait_until};
 use fuser::{BackgroundSession, Config, Errno, INodeNo, ReplyEmpty};
 use inode::{BLOCK_BYTES, DiskInode};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use rustix::mount::{UnmountFlags, unmount};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) struct ForgetfulDisk {
@@ -118,7 +119,7 @@ impl Drop for ForgetfulDisk {
 
 impl SharedDisk {
     fn lock(&self) -> MutexGuard<'_, DiskState> {
-        self.0.lock().expect("not poisoned")
+        self.0.lock()
     }
 }
 

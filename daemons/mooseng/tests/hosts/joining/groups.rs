@@ -7,10 +7,8 @@ use serde_json::Value;
 
 /// Waits until three groups are healthy on these hosts.
 fn wait_for_groups(nodes: &[Node]) {
-    let list = || {
-        serde_json::from_slice(&nodes[0].output(&["cluster", "group", "ls", "--json"]).stdout)
-            .unwrap_or_default()
-    };
+    let list =
+        || crate::binary::list_in(nodes[0].output(&["cluster", "group", "ls", "--json"]).stdout, "groups");
     let is_healthy = |group: &Value| group["state"] == "healthy" && group["voters"] == nodes.len();
     wait_for("all groups are healthy", list, |groups: &Vec<Value>| {
         groups.len() == 3 && groups.iter().all(is_healthy)
@@ -53,7 +51,7 @@ fn groups_spread_over_five_hosts_and_leave_one_that_is_removed() {
     nodes[0].expect(0, &["3 of 3 voters"]);
     ["1", "1", "2"].into_iter().for_each(|group| drop(nodes[0].run(&["cluster", "group", "split", group])));
     let list = |node: &Node| -> Vec<Value> {
-        serde_json::from_slice(&node.output(&["cluster", "group", "ls", "--json"]).stdout).unwrap_or_default()
+        crate::binary::list_in(node.output(&["cluster", "group", "ls", "--json"]).stdout, "groups")
     };
     let servers = |groups: &Vec<Value>| {
         let each = groups.iter().skip(1).filter_map(|group| group["servers"].as_array()).flatten();

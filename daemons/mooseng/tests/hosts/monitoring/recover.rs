@@ -10,9 +10,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 fn wait_for_three_voters_in_each_group(cluster: &Watched) {
-    let list = || {
-        serde_json::from_slice(&cluster.run(&["cluster", "group", "ls", "--json"]).stdout).unwrap_or_default()
-    };
+    let list = || crate::binary::list_in(cluster.run(&["cluster", "group", "ls", "--json"]).stdout, "groups");
     let groups = wait_for("each group has three voters", list, |groups: &Vec<Value>| {
         !groups.is_empty() && groups.iter().all(|group| group["voters_available"] == 3)
     });

@@ -24,7 +24,8 @@ const EXAMPLES: [(&str, &str); 2] = [
 
 pub(in crate::cli) fn manual_sections() -> Roff {
     let mut page = Roff::new();
-    mount_options(&mut page);
+    page.control("SH", ["MOUNT OPTIONS"]);
+    option_meanings().iter().for_each(|(option, meaning)| item(&mut page, option, meaning));
     page.control("SH", ["NOTES"]);
     for note in NOTES {
         page.control("PP", []).text([roman(note)]);
@@ -44,25 +45,23 @@ pub(in crate::cli) fn manual_sections() -> Roff {
     page
 }
 
-fn mount_options(page: &mut Roff) {
-    page.control("SH", ["MOUNT OPTIONS"]);
+pub(in crate::cli) fn option_meanings() -> Vec<(String, String)> {
+    let mut all = Vec::new();
+    let mut add = |option: &str, meaning: &str| all.push((option.to_owned(), meaning.to_owned()));
     let meaning = "As in mount(8). Set nosuid,nodev unless you trust every host that can reach the servers";
-    item(page, &KernelOptions::names().collect::<Vec<_>>().join(", "), meaning);
-    item(page, "remount", "Change the options above, except strictatime and dirsync. Ignores those below");
-    item(
-        page,
-        "config=FILE",
-        "The settings file; by default /etc/mooseng/host.toml for a mooseng:/PATH source",
-    );
-    item(page, "hard", "The default: without servers, calls wait. The opposite of soft");
+    add(&KernelOptions::names().collect::<Vec<_>>().join(", "), meaning);
+    add("remount", "Change the options above, except strictatime and dirsync. Ignores those below");
+    add("config=FILE", "The settings file; by default /etc/mooseng/host.toml for a mooseng:/PATH source");
+    add("hard", "The default: without servers, calls wait. The opposite of soft");
     for key in keys() {
         match (key.value_name, key.default) {
-            (SWITCH, _) => item(page, key.name, key.help),
-            (value, None) => item(page, &format!("{}={value}", key.name), key.help),
+            (SWITCH, _) => add(key.name, key.help),
+            (value, None) => add(&format!("{}={value}", key.name), key.help),
             (value, Some(default)) => {
-                item(page, &format!("{}={value}", key.name), &format!("{} [default: {default}]", key.help));
+                add(&format!("{}={value}", key.name), &format!("{} [default: {default}]", key.help));
             }
         }
     }
-    item(page, &format!("{}, x-*", IGNORED.join(", ")), "For mount(8) and systemd, or always in force");
+    add(&format!("{}, x-*", IGNORED.join(", ")), "For mount(8) and systemd, or always in force");
+    all
 }

@@ -27,9 +27,9 @@ fn an_early_purge_a_missed_schedule_and_a_slow_sweep_are_warnings() {
 fn a_silent_group_hides_the_totals_but_no_warning() {
     let mut survey = healthy();
     history(&mut survey).schedules_missed = 1;
-    assert_eq!(json::report(&survey, &Verdict::of(&survey))["trash"]["bytes"], 3 << 20);
+    assert_eq!(status_json(&survey, &Verdict::of(&survey))["trash"]["bytes"], 3 << 20);
     report(&mut survey).silent_groups = vec![2];
-    assert!(json::report(&survey, &Verdict::of(&survey))["trash"].is_null());
+    assert!(status_json(&survey, &Verdict::of(&survey))["trash"].is_null());
     let text = printed(&survey);
     assert!(text.contains("1 schedule missed") && !text.contains("the trash holds"), "{text}");
 }

@@ -107,11 +107,7 @@ fn the_status_of_a_report_names_no_file() {
     super::counts(&mut survey).lost = 1;
     survey.incomplete = Some(IncompleteFile::Path("/secret6".into()));
     let names = |survey: &Survey| {
-        let text = format!(
-            "{}{}",
-            super::printed(survey),
-            mooseng_admin::json::report(survey, &Verdict::of(survey))
-        );
+        let text = format!("{}{}", super::printed(survey), super::status_json(survey, &Verdict::of(survey)));
         (1..=6).filter(|number| text.contains(&format!("secret{number}"))).count()
     };
     assert_eq!(names(&survey), 6);

@@ -1,17 +1,18 @@
 //! Joins new regions with the commands that an operator would use, and creates a volume in each mode.
 
 use super::Region;
-use crate::cli::client::ClientSettings;
 use crate::cli::credential;
 use crate::cli::failure::CliError;
-use crate::cli::federation::{RegionSession, failed};
-use crate::cli::ns::Namespace;
-use crate::cli::ns::path::{NsPath, PathOr};
 use crate::cli::output::announce;
 use crate::cli::up::formed::failure_at;
 use crate::cli::up::{MOUNT_POLL_INTERVAL, chunk_servers, console, credentials, user};
-use crate::cli::volume::adding::{self, CreateOptions, JoinOptions};
 use futures::future::try_join_all;
+use mooseng_admin::actions::federation::RegionSession;
+use mooseng_admin::actions::volume::adding::{self, VolumeCreate, VolumeJoin};
+use mooseng_admin::context::{Admin, ClientSettings, Surface};
+use mooseng_admin::error::{AdminError, failed};
+use mooseng_admin::namespace::Namespace;
+use mooseng_admin::path::{NsPath, PathOr};
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::namespace::{AttrChange, Op};
 use mooseng_machine::{RealEnv, stderr};
@@ -55,7 +56,7 @@ pub(super) async fn report(data: &Path, regions: &[Region]) {
     }
     announce("ready: see `mooseng volume ls`; commands go to r1, or to their --region");
     if regions[0].cluster.console.is_some() {
-        console::print_link(&sessions[0].env, regions[0].servers()).await;
+        console::print_link(&sessions[0].admin.env, regions[0].servers()).await;
     }
 }
 
@@ -83,12 +84,12 @@ async fn open(region: &Region) -> Result<Namespace, CliError> {
     chunk_servers::wait(&env, region.servers(), cluster.chunks.iter().map(|peer| peer.server).collect())
         .await;
     let settings = ClientSettings { servers: region.servers(), timeout: STEP_MAX, credential: None };
-    Ok(Namespace { session, env, settings })
+    Ok(Namespace { session, admin: Admin::new(env, settings, Surface::Text) })
 }
 
 /// Each step can be repeated.
 async fn federate(regions: &[Region], sessions: &[Namespace]) -> Result<(), CliError> {
-    let all = Vec::from_iter(sessions.iter().map(RegionSession::new));
+    let all = Vec::from_iter(sessions.iter().cloned().map(RegionSession::new));
     let first = &all[0];
     if first.operator.federation().await.map_err(failed)?.table.is_none() {
         first.operator.init(&regions[0].name).await.map_err(failed)?;
@@ -100,7 +101,7 @@ async fn federate(regions: &[Region], sessions: &[Namespace]) -> Result<(), CliE
         }
     }
     for (path, mode) in VOLUMES {
-        let options = CreateOptions {
+        let options = VolumeCreate {
             path: path.parse().map_err(CliError::Other)?,
             mode,
             regions: Vec::new(),
@@ -117,9 +118,9 @@ async fn federate(regions: &[Region], sessions: &[Namespace]) -> Result<(), CliE
             ..AttrChange::default()
         };
         let reply = first.namespace.session.mutate(&Op::SetAttr { inode: volume.root(), change }).await?;
-        reply.outcome.map_err(|refusal| CliError::Refused { path: path.to_string(), refusal })?;
+        reply.outcome.map_err(|refusal| AdminError::Refused { path: path.to_string(), refusal })?;
         for joiner in &all[1..] {
-            adding::join(joiner, &JoinOptions { path: path.clone(), cache_size: None, group: None }).await?;
+            adding::join(joiner, &VolumeJoin { path: path.clone(), cache_size: None, group: None }).await?;
         }
         try_join_all(all.iter().map(|member| member.order(Order::Sync(volume)))).await?;
     }

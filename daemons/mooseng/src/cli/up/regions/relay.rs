@@ -3,9 +3,10 @@
 use crate::cli::wan::LinkState;
 use futures::future::try_join;
 use mooseng_core::env::Address;
+use mooseng_core::sync::Mutex;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -43,7 +44,7 @@ impl Direction {
     /// Returns when the last of these bytes has left.
     fn reserve(&self, bytes: usize, now: Instant) -> Instant {
         let Some(rate) = self.state.borrow().bytes_per_second_max else { return now };
-        let mut busy_until = self.busy_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut busy_until = self.busy_until.lock();
         *busy_until = now.max(*busy_until) + Duration::from_nanos(bytes as u64 * 1_000_000_000 / rate.max(1));
         *busy_until
     }

@@ -1,0 +1,32 @@
+//! `mooseng security ca show`. A rotation also renews a credential on this computer, so it is no action.
+
+use crate::action::{Action, Outcome};
+use crate::actions::host::hosts::call_hosts;
+use crate::ca::{Rotation, awaited, step};
+use crate::context::Admin;
+use crate::error::Result;
+use crate::leader::Leader;
+use clap::Args;
+use mooseng_net::hosts::to_hex;
+use mooseng_net::proto::hosts::{RotationStatusReply, RotationStatusRequest};
+
+/// Show the CA, the step of a rotation, and the members that it waits for
+#[derive(Args)]
+pub struct CaShow {}
+
+impl Action for CaShow {
+    type Reply = Rotation;
+
+    async fn run(self, admin: &Admin) -> Result<Outcome<Rotation>> {
+        let status = status(&mut admin.leader()).await?;
+        let lines = vec![format!("CA {}", to_hex(&status.fingerprint)), step(&status).to_string()];
+        Ok(Outcome::new(Rotation::of(&status), [lines, awaited(&status)].concat()))
+    }
+}
+
+pub async fn status(leader: &mut Leader) -> Result<RotationStatusReply> {
+    call_hosts(leader, async |client, deadline| {
+        client.rotation_status(&RotationStatusRequest {}, deadline).await
+    })
+    .await
+}

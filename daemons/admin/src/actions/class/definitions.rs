@@ -1,0 +1,110 @@
+//! `mooseng class create` and `ls`.
+
+use crate::action::{Action, Done, Outcome, done};
+use crate::classes::{Class, ClassSummary, ratio, summaries};
+use crate::context::Admin;
+use crate::error::{AdminError, Result};
+use crate::words::{human_size, or_dash, silent_groups, table};
+use clap::Args;
+use mooseng_core::class::{ClassDefinition, Since};
+use mooseng_net::proto::admin::HealthRequest;
+use mooseng_net::rpc::{CallError, Status};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+/// Define a named class, or replace its definition; its existing data then follow the new one
+#[derive(Args)]
+pub struct ClassCreate {
+    /// Its name
+    name: String,
+    /// Up to four stages, each in quotes, such as 'copies=2 on=ssd' 'after=2d ec=8+3 on=hdd zstd'
+    #[arg(required = true, value_name = "STAGE")]
+    stages: Vec<String>,
+    /// What `after` counts from: write or read
+    #[arg(long = "age-from", value_name = "EVENT", default_value = "write")]
+    since: Since,
+    /// Encrypt its data with this key instead of `default`
+    #[arg(long, value_name = "NAME")]
+    key: Option<String>,
+    /// Accept a stage that the loss of one host or rack makes unreadable, and the removal of the key
+    #[arg(long)]
+    force: bool,
+}
+
+impl Action for ClassCreate {
+    type Reply = Done;
+
+    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
+        let Self { name, stages, since, key, force } = &self;
+        let new = ClassDefinition::parse(name, stages, *since, key.as_deref()).map_err(AdminError::Other)?;
+        let classes = admin.namespace().await?.classes().await?;
+        mooseng_net::classes::define(admin.leader().route(), &new, *force).await?;
+        done(match classes.0.values().find(|old| old.name == *name) {
+            None => format!("defined {name}; use it with `mooseng class set -r PATH {name}`"),
+            Some(old) if *old == new => format!("{name} has this definition already"),
+            Some(old) if old.key != new.key => format!(
+                "redefined {name}; its data will get the new key, also in snapshots and the trash; it was {}",
+                arguments(old)
+            ),
+            Some(old) => format!("redefined {name}, and its data will follow; it was {}", arguments(old)),
+        })
+    }
+}
+
+/// List the classes, with the data in each stage
+#[derive(Args)]
+pub struct ClassLs {}
+
+impl Action for ClassLs {
+    type Reply = ClassList;
+
+    async fn run(self, admin: &Admin) -> Result<Outcome<ClassList>> {
+        let mut leader = admin.leader();
+        let call = leader.call(async |admin, deadline| {
+            let reply = admin.health(&HealthRequest { brief: true }, deadline).await?;
+            reply.report.ok_or_else(|| CallError::Status(Status::not_leader(None)))
+        });
+        let report = call.await?;
+        if let Some(silent) = silent_groups(&report.silent_groups) {
+            admin
+                .surface
+                .warn(format_args!("warning: {silent}, so the sizes are too low; see `mooseng status`"));
+        }
+        let all = summaries(&report);
+        let lines = table(
+            ["CLASS", "STAGE", "SIZE", "RATIO", "DUE", "MISPLACED", "AGE FROM", "KEY"],
+            all.iter().flat_map(rows),
+        );
+        Ok(Outcome::new(ClassList { classes: crate::classes::list(all) }, lines))
+    }
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct ClassList {
+    classes: Vec<Class>,
+}
+
+fn arguments(definition: &ClassDefinition) -> String {
+    let mut words = Vec::from_iter(definition.stages.iter().map(|stage| format!("'{stage}'")));
+    words.extend((definition.since == Since::Read).then(|| "--age-from read".to_owned()));
+    words.extend(definition.key.iter().map(|key| format!("--key {key}")));
+    words.join(" ")
+}
+
+/// What concerns the whole class is in its first row.
+fn rows(class: &ClassSummary) -> impl Iterator<Item = [String; 8]> {
+    let unless_zero = |bytes: u64| or_dash((bytes > 0).then(|| human_size(bytes)));
+    class.stages.iter().enumerate().map(move |(position, summary)| {
+        let once = |text: String| if position == 0 { text } else { String::new() };
+        [
+            once(class.name.clone()),
+            summary.stage.map_or("(no longer defined)".to_owned(), |stage| stage.to_string()),
+            human_size(summary.bytes),
+            or_dash(ratio(summary.bytes, summary.stored_bytes)),
+            unless_zero(summary.due_bytes),
+            once(unless_zero(class.misplaced_bytes)),
+            once(or_dash(class.since())),
+            once(or_dash(class.key())),
+        ]
+    })
+}

@@ -1,0 +1,25 @@
+//! `mooseng file holders`: who has a file open, locked or delegated, and who waits.
+
+use crate::action::{Action, Outcome};
+use crate::context::Admin;
+use crate::error::Result;
+use crate::holders::{Holders, Holdings, Subject};
+use crate::path::NsPath;
+use clap::Args;
+
+/// Show who has a file or directory open, locked or delegated, and who waits
+#[derive(Args)]
+pub struct FileHolders {
+    /// The file or directory
+    path: NsPath,
+}
+
+impl Action for FileHolders {
+    type Reply = Holdings;
+
+    async fn run(self, admin: &Admin) -> Result<Outcome<Holdings>> {
+        let holders =
+            Holders::fetch(admin.leader().route(), Subject::Path(self.path.to_bytes().into())).await?;
+        Ok(Outcome::new(holders.reply(), holders.lines("no client has it open, locked or cached")))
+    }
+}

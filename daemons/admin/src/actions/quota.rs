@@ -1,0 +1,383 @@
+//! `mooseng quota`: sets, shows, lists and removes the quotas of directories, users and groups.
+
+mod names;
+
+use crate::action::{Action, Done, Outcome, done};
+use crate::context::Admin;
+use crate::error::{AdminError, Result};
+use crate::namespace::Namespace;
+use crate::owners::{self, GROUPS, USERS};
+use crate::path::NsPath;
+use crate::value::{ByteSize, parse_value};
+use crate::words::{human_size, or_dash, table};
+use clap::Args;
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Limit, Op, Quota, QuotaLimits, Refusal};
+use mooseng_core::owner::{Owner, OwnerReport};
+use mooseng_core::time::WallTime;
+use mooseng_machine::calendar::utc;
+use mooseng_net::proto::admin::ListQuotasRequest;
+use names::Names;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+use utoipa::ToSchema;
+
+/// Seven days, as on Linux.
+const GRACE_SECONDS: u32 = 7 * 86_400;
+
+/// Limit the bytes or inodes of a directory tree, user or group; limits that are not named stay as they are
+#[derive(Args)]
+pub struct QuotaSet {
+    #[command(flatten)]
+    subject: SubjectOptions,
+    #[command(flatten)]
+    change: LimitsChange,
+}
+
+impl Action for QuotaSet {
+    type Reply = QuotaUse;
+
+    async fn run(self, admin: &Admin) -> Result<Outcome<QuotaUse>> {
+        let namespace = &admin.namespace().await?;
+        let subject = self.subject.find(namespace).await?;
+        let old = subject.report(namespace).await?;
+        let limits = self.change.applied_to(old.quota);
+        if self.change.grace.is_some() && limits.is_unlimited() {
+            return Err(AdminError::Other(format!(
+                "grace: {} would have no limit; add --soft-bytes or --soft-inodes",
+                old.title()
+            )));
+        }
+        subject.set(namespace, limits).await?;
+        Ok(subject.report(namespace).await?.outcome())
+    }
+}
+
+/// Show the limits of a directory, user or group, and its use
+#[derive(Args)]
+pub struct QuotaShow {
+    #[command(flatten)]
+    subject: SubjectOptions,
+}
+
+impl Action for QuotaShow {
+    type Reply = QuotaUse;
+
+    async fn run(self, admin: &Admin) -> Result<Outcome<QuotaUse>> {
+        let namespace = &admin.namespace().await?;
+        Ok(self.subject.find(namespace).await?.report(namespace).await?.outcome())
+    }
+}
+
+/// List all directories that have a quota
+#[derive(Args)]
+pub struct QuotaLs {
+    /// List the users that have files or a quota instead
+    #[arg(long)]
+    users: bool,
+    /// The same for groups
+    #[arg(long)]
+    groups: bool,
+    /// List at most this many owners
+    #[arg(long, value_name = "NUMBER")]
+    limit: Option<usize>,
+}
+
+impl Action for QuotaLs {
+    type Reply = Quotas;
+
+    async fn run(self, admin: &Admin) -> Result<Outcome<Quotas>> {
+        let owners = async |range| list_owners(admin, range, self.limit.unwrap_or(usize::MAX)).await;
+        let (all, partial) = match (self.users, self.groups) {
+            (false, false) => (list(&admin.namespace().await?).await?, false),
+            (true, false) => owners(USERS).await?,
+            (false, true) => owners(GROUPS).await?,
+            (true, true) => owners(*USERS.start()..=*GROUPS.end()).await?,
+        };
+        let title = if self.users || self.groups { "OWNER" } else { "PATH" };
+        Ok(Outcome::new(
+            Quotas { quotas: all.iter().map(QuotaUse::of).collect(), partial },
+            lines(title, &all),
+        ))
+    }
+}
+
+/// Remove all limits of a directory, user or group
+#[derive(Args)]
+pub struct QuotaRm {
+    #[command(flatten)]
+    subject: SubjectOptions,
+}
+
+impl Action for QuotaRm {
+    type Reply = Done;
+
+    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
+        let namespace = &admin.namespace().await?;
+        self.subject.find(namespace).await?.set(namespace, QuotaLimits::default()).await?;
+        done("the quota is removed")
+    }
+}
+
+#[derive(Args)]
+#[group(required = true, multiple = false)]
+struct SubjectOptions {
+    /// The directory
+    path: Option<NsPath>,
+    /// The user, by ID or by a name that this computer knows
+    #[arg(long, value_parser = names::user)]
+    user: Option<Owner>,
+    /// The group, likewise
+    #[arg(long, value_parser = names::group)]
+    group: Option<Owner>,
+}
+
+enum Subject {
+    Directory(InodeId, NsPath),
+    Owner(Owner),
+}
+
+#[derive(Args)]
+#[group(required = true)]
+struct LimitsChange {
+    /// The hard limit on the sum of file lengths, such as 500GiB, or `none`
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    bytes: Option<NewLimit>,
+    /// Like --bytes, but it may be exceeded during the grace period
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    soft_bytes: Option<NewLimit>,
+    /// The hard limit on files and directories, or `none`
+    #[arg(long, value_name = "COUNT", value_parser = count)]
+    inodes: Option<NewLimit>,
+    /// Like --inodes, but it may be exceeded during the grace period
+    #[arg(long, value_name = "COUNT", value_parser = count)]
+    soft_inodes: Option<NewLimit>,
+    /// How long a soft limit may be exceeded; 7d for a new quota
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    grace: Option<u32>,
+}
+
+/// `None` removes the limit.
+#[derive(Clone, Copy)]
+struct NewLimit(Option<u64>);
+
+fn size(text: &str) -> Result<NewLimit, String> {
+    (text != "none").then(|| parse_value(text).map(|ByteSize(bytes)| bytes)).transpose().map(NewLimit)
+}
+
+fn count(text: &str) -> Result<NewLimit, String> {
+    (text != "none").then(|| parse_value(text)).transpose().map(NewLimit)
+}
+
+fn seconds(text: &str) -> Result<u32, String> {
+    u32::try_from(parse_value::<Duration>(text)?.as_secs())
+        .map_err(|_| "it is too long; write at most 49710d".to_owned())
+}
+
+impl LimitsChange {
+    fn applied_to(&self, old: Option<Quota>) -> QuotaLimits {
+        let old =
+            old.map_or(QuotaLimits { grace_seconds: GRACE_SECONDS, ..Default::default() }, |old| old.limits);
+        let one = |new: Option<NewLimit>, old| new.map_or(old, |new| new.0);
+        let both = |soft, hard, old: Limit| Limit { soft: one(soft, old.soft), hard: one(hard, old.hard) };
+        QuotaLimits {
+            bytes: both(self.soft_bytes, self.bytes, old.bytes),
+            inodes: both(self.soft_inodes, self.inodes, old.inodes),
+            grace_seconds: self.grace.unwrap_or(old.grace_seconds),
+        }
+    }
+}
+
+impl SubjectOptions {
+    async fn find(self, namespace: &Namespace) -> Result<Subject> {
+        if let Some(owner) = self.user.or(self.group) {
+            return Ok(Subject::Owner(owner));
+        }
+        let path =
+            self.path.ok_or_else(|| AdminError::Other("name a directory, --user or --group".to_owned()))?;
+        Ok(Subject::Directory(namespace.find(&path).await?.inode, path))
+    }
+}
+
+impl Subject {
+    async fn report(&self, namespace: &Namespace) -> Result<Report> {
+        match *self {
+            Self::Directory(directory, ref path) => {
+                let (totals, quota) = namespace.usage(path, directory).await?;
+                Ok(Report {
+                    owner: None,
+                    name: path.to_string(),
+                    bytes: totals.bytes,
+                    inodes: totals.inodes(),
+                    quota,
+                })
+            }
+            Self::Owner(owner) => {
+                let unused = || Report {
+                    owner: Some(owner),
+                    name: Names::of([owner]).get(owner),
+                    ..Report::default()
+                };
+                Ok(list_owners(&namespace.admin, owner..=owner, 1).await?.0.pop().unwrap_or_else(unused))
+            }
+        }
+    }
+
+    async fn set(&self, namespace: &Namespace, limits: QuotaLimits) -> Result<()> {
+        let (directory, path) = match self {
+            Self::Directory(directory, path) => (*directory, path),
+            Self::Owner(owner) => return Ok(owners::set(namespace.leader().route(), *owner, limits).await?),
+        };
+        namespace.admin.note_subject(directory);
+        namespace.change(path, Op::SetQuota { directory, limits }).await.map_err(|error| match error {
+            AdminError::Refused { refusal: Refusal::Invalid, .. } => {
+                AdminError::Other(format!("{path}: a soft limit is above its hard limit; change one of them"))
+            }
+            other => other,
+        })
+    }
+}
+
+/// Also returns whether a group is silent.
+async fn list_owners(
+    admin: &Admin,
+    range: RangeInclusive<Owner>,
+    limit: usize,
+) -> Result<(Vec<Report>, bool)> {
+    let list = owners::list(admin.leader().route(), range, limit).await?;
+    if list.is_partial {
+        admin.surface.warn(
+            "warning: a metadata group does not answer, so the use may be too low; see `mooseng status`",
+        );
+    }
+    let names = Names::of(list.owners.iter().map(|report| report.owner));
+    let report = |OwnerReport { owner, bytes, inodes, quota }| Report {
+        owner: Some(owner),
+        name: names.get(owner),
+        bytes,
+        inodes,
+        quota,
+    };
+    Ok((list.owners.into_iter().map(report).collect(), list.is_partial))
+}
+
+/// All quotas, sorted by path. Skips directories that are removed meanwhile.
+async fn list(namespace: &Namespace) -> Result<Vec<Report>> {
+    let (mut leader, mut names, mut reports) = (namespace.leader(), BTreeMap::new(), Vec::new());
+    let mut request = ListQuotasRequest::default();
+    loop {
+        let page = leader.call(async |admin, deadline| admin.list_quotas(&request, deadline).await).await?;
+        let Some(last) = page.directories.last() else { break };
+        request.after = *last;
+        for directory in page.directories.into_iter().filter_map(InodeId::from_raw) {
+            let report = async {
+                let path = namespace.path_of(directory, &mut names).await?;
+                Subject::Directory(directory, path).report(namespace).await
+            };
+            match report.await {
+                Err(AdminError::Refused { refusal: Refusal::Stale, .. }) => {}
+                report => reports.push(report?),
+            }
+        }
+    }
+    reports.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(reports)
+}
+
+#[derive(Default)]
+struct Report {
+    owner: Option<Owner>,
+    /// That of the owner, or else a path.
+    name: String,
+    bytes: u64,
+    inodes: u64,
+    quota: Option<Quota>,
+}
+
+impl Report {
+    fn title(&self) -> String {
+        self.owner.map_or_else(|| self.name.clone(), |owner| format!("{} {}", owner.kind(), self.name))
+    }
+
+    /// The use, the limits and the end of the grace period: of bytes, and of inodes.
+    fn resources(&self) -> [(u64, Limit, Option<WallTime>); 2] {
+        let Quota { limits, bytes_grace_end, inodes_grace_end } = self.quota.unwrap_or_default();
+        [(self.bytes, limits.bytes, bytes_grace_end), (self.inodes, limits.inodes, inodes_grace_end)]
+    }
+
+    fn outcome(self) -> Outcome<QuotaUse> {
+        let title = if self.owner.is_some() { "OWNER" } else { "PATH" };
+        Outcome::new(QuotaUse::of(&self), lines(title, &[self]))
+    }
+
+    fn row(&self) -> [String; 8] {
+        let [(bytes, bytes_limit, bytes_end), (inodes, inodes_limit, inodes_end)] = self.resources();
+        [
+            self.title(),
+            human_size(bytes),
+            or_dash(bytes_limit.soft.map(human_size)),
+            or_dash(bytes_limit.hard.map(human_size)),
+            inodes.to_string(),
+            or_dash(inodes_limit.soft),
+            or_dash(inodes_limit.hard),
+            or_dash(bytes_end.into_iter().chain(inodes_end).min().map(utc)),
+        ]
+    }
+}
+
+fn lines(title: &str, reports: &[Report]) -> Vec<String> {
+    table(
+        [title, "SIZE", "SOFT", "HARD", "INODES", "SOFT", "HARD", "GRACE ENDS"],
+        reports.iter().map(Report::row),
+    )
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct Quotas {
+    quotas: Vec<QuotaUse>,
+    /// A metadata group has not answered, so the use may be too low.
+    partial: bool,
+}
+
+/// One of `path`, `user` and `group` is set.
+#[derive(Clone, Serialize, ToSchema)]
+pub struct QuotaUse {
+    path: Option<String>,
+    user: Option<String>,
+    group: Option<String>,
+    id: Option<u32>,
+    bytes: ResourceUse,
+    inodes: ResourceUse,
+    grace_seconds: Option<u32>,
+}
+
+impl QuotaUse {
+    fn of(report: &Report) -> Self {
+        let name_if = |kind| (report.owner.map_or("path", Owner::kind) == kind).then(|| report.name.clone());
+        let [bytes, inodes] = report.resources().map(|(used, Limit { soft, hard }, end)| ResourceUse {
+            used,
+            soft,
+            hard,
+            grace_end: end.map(utc),
+        });
+        Self {
+            path: name_if("path"),
+            user: name_if("user"),
+            group: name_if("group"),
+            id: report.owner.map(Owner::id),
+            bytes,
+            inodes,
+            grace_seconds: report.quota.map(|quota| quota.limits.grace_seconds),
+        }
+    }
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct ResourceUse {
+    used: u64,
+    soft: Option<u64>,
+    hard: Option<u64>,
+    grace_end: Option<String>,
+}
