@@ -156,10 +156,10 @@ fn settings(section: &'static Section, matches: &ArgMatches) -> Result<RoleSetti
 }
 
 #[cfg(test)]
-#[path = "tests/mentions.rs"]
+#[path = "cli/tests/mentions.rs"]
 mod mentions;
 #[cfg(test)]
-#[path = "tests/pinned.rs"]
+#[path = "cli/tests/pinned.rs"]
 mod pinned;
 #[cfg(test)]
 mod status {
