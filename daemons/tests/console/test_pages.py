@@ -149,7 +149,7 @@ def test_actions_on_files_and_clients(cluster, operator):
     assert cluster.class_show("/vm") == "copies=3\n" and "1.0 GiB" in cluster.quota_show("/vm")
     for command in commands:
         cluster.run_printed(*command)
-    assert operator.act("Grant access", name="laptop")[1].startswith("mooseng1.")
+    assert operator.act("Grant access", name="laptop")[2].startswith("mooseng1.")
     assert re.search("laptop .* /vm", cluster.export_ls())
     operator.open("Clients")
     fetch = operator.act("Add a user", name="carl")

@@ -126,7 +126,7 @@ fn one_group_is_split_and_its_slots_move_while_programs_work() {
     mounted.shell("mkdir -p work/done");
     let [locked, mut orphan] =
         ["locked", "orphan"].map(|name| fs::File::create_new(mounted.path(name)).expect("create"));
-    locked.lock();
+    locked.lock().expect("lock");
     orphan
         .write_all(b"kept")
         .and_then(|()| fs::remove_file(mounted.path("orphan")))

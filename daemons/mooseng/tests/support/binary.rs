@@ -19,7 +19,7 @@ pub(crate) fn path() -> String {
 pub(crate) fn credential(principal: &str) -> PathBuf {
     std::fs::create_dir_all(CREDENTIALS).expect("mkdir");
     let lock = std::fs::OpenOptions::new().read(true).open(CREDENTIALS).expect("open");
-    lock.lock();
+    lock.lock().expect("flock");
     let authority = LocalAuthority::open(Path::new(CREDENTIALS), ClusterId(7)).expect("a CA");
     let path = authority.ensure(&principal.parse().expect("a principal")).expect("a credential");
     // A child that another thread is starting may hold a copy of the descriptor.

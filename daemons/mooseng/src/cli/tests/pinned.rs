@@ -20,7 +20,8 @@ pub(super) fn assert_current(name: &str, text: &str) {
 
 /// The connection's flags appear only once, so they are cut off here.
 fn describe(command: &mut Command, page: &mut String) {
-    let help = command.render_long_help().to_string();
+    let about = command.get_long_about().or(command.get_about()).cloned().unwrap_or_default();
+    let help = command.clone().about(about).render_help().to_string();
     let lines = Vec::from_iter(help.lines().map(str::trim_end));
     let start = lines.iter().position(|line| *line == "Connection:").unwrap_or(lines.len());
     let is_note = |line: &&&str| !line.is_empty() && !line.starts_with(' ');
