@@ -50,7 +50,7 @@ impl Rotation {
         });
         Self {
             fingerprint: to_hex(&status.fingerprint),
-            step: step_number(status) as u64,
+            step: step_number(status),
             forced: status.forced,
             stuck: status.stuck,
             awaited: awaited.collect(),

@@ -70,7 +70,7 @@ fn bash_completes_commands_and_flags() {
                  $function mooseng "${COMP_WORDS[-1]}" "${COMP_WORDS[-2]}"; echo -n "${COMPREPLY[*]}""#;
     for (line, expected) in [
         ("mou", "mount"),
-        ("class s", "set"),
+        ("class se", "set"),
         ("mount --log-", "--log-file --log-format --log-level"),
         ("class set --js", "--json"),
         ("server meta --config mooseng.b", "mooseng.bash"),

@@ -63,7 +63,7 @@ def test_a_removed_tree_comes_back_and_a_reader_sees_no_name(cluster, operator):
     operator.follow("Trash", trash)
     command = operator.act("Purge")
     expect(trash).to_contain_text("It is empty")
-    assert cluster.run_printed(*command) == "purged 0 names\n"
+    assert cluster.run_printed(*command, yes=True) == "purged 0 names\n"
 
     reader = Api(cluster.link("reader/anna"))
     wait_until("the actions are recorded", lambda: reader.get("audit", text="ran trash purge"))

@@ -208,8 +208,7 @@ fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<(), Cli
             tokio::spawn(http::serve(listener, env.clone(), role.clone(), Revoked::default()));
         }
         let stop = stop_signal()?.boxed().shared();
-        let connecting = connect(&env, &request, role.clone());
-        let connecting = keep_trying(connecting, detached && request.keeps_trying, log_file.as_ref());
+        let connecting = connect_or_detach(&env, &request, role.clone(), detached, log_file.as_ref());
         let Connected { mut mount, subtree, origin } = match select(pin!(connecting), stop.clone()).await {
             Either::Left((connected, _)) => connected?,
             Either::Right(((), _)) => return Ok(()),
@@ -245,14 +244,16 @@ fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<(), Cli
     })
 }
 
-/// With `returns_early`, the command that waits for this process returns if the cluster does not answer soon.
-async fn keep_trying(
-    connecting: impl Future<Output = Result<Connected, CliError>>,
-    returns_early: bool,
+/// With `bg`, the command that waits for this process returns if the cluster does not answer soon.
+async fn connect_or_detach(
+    env: &RealEnv,
+    request: &MountRequest,
+    role: Arc<MountRole>,
+    detached: bool,
     log_file: Option<&LogFile>,
 ) -> Result<Connected, CliError> {
-    let mut connecting = pin!(connecting);
-    if returns_early {
+    let mut connecting = pin!(connect(env, request, role));
+    if detached && request.keeps_trying {
         if let Ok(connected) = timeout(FOREGROUND_MAX, connecting.as_mut()).await {
             return connected;
         }

@@ -8,7 +8,7 @@ use fuser::{
     LockOwner, OpenFlags, ReplyAttr, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatx, Request, StatxAttr,
     StatxAttributes, StatxMask,
 };
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, inotify, open, statx, syncfs};
 use std::ffi::OsStr;
 use std::fs::{self, File};

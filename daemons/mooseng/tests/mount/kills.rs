@@ -74,9 +74,9 @@ fn nothing_synced_is_lost_when_servers_are_killed() {
         }
         stalls
     });
-    let errors = progress.errors.into_inner().expect("not poisoned");
+    let errors = progress.errors.into_inner();
     assert!(errors.is_empty(), "workers saw errors: {errors:#?}");
-    let synced = progress.synced.into_inner().expect("not poisoned");
+    let synced = progress.synced.into_inner();
     // Verify all synced files through a new mount, which has nothing cached.
     let witness = ExtraMount::start(&mounted.cluster, &[]);
     for file in &synced {
