@@ -71,7 +71,7 @@ class FourGroups(Cluster):
         return self.point / path[1:] / ".mooseng/snapshots" / name
 
     def stored_bytes(self):
-        return sum(server.get("bytes", math.inf) for server in self.status_json()["chunk_servers"])
+        return sum(math.inf if server["bytes"] is None else server["bytes"] for server in self.status_json()["chunk_servers"])
 
     def has_on_disk(self, text):
         return subprocess.run(["grep", "-rqsF", text, *self.root.glob("data/chunk-10?")]).returncode == 0

@@ -68,5 +68,5 @@ class Compose:
 
     def grant(self, name, *options):
         """Exports a new directory. Returns the token."""
-        self.mooseng("ns", "mkdir", "--mode", "700", f"/{name}")
-        return re.search(r"mooseng1\.\S+", self.mooseng("access", "grant", name, f"/{name}", "rw", *options))[0]
+        self.mooseng("debug", "ns", "mkdir", "--mode", "700", f"/{name}")
+        return re.search(r"mooseng1\.\S+", self.mooseng("export", "create", name, f"/{name}", "rw", *options))[0]

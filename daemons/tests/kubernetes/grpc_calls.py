@@ -72,8 +72,8 @@ def mount_export(machine, token, point):
 
 def calls(machine):
     cluster = Compose(machine)
-    cluster.mooseng("key", "create", "acme")
-    cluster.mooseng("class", "define", "acme", "copies=2", "--key", "acme")
+    cluster.mooseng("security", "key", "create", "acme")
+    cluster.mooseng("class", "create", "acme", "copies=2", "--key", "acme")
     home = machine.home
     imports = "".join(f'import "google/protobuf/{name}.proto";' for name in ("descriptor", "timestamp", "wrappers"))
     (home / "imports.proto").write_text(f'syntax = "proto3"; {imports} message M {{}}')
@@ -117,10 +117,10 @@ def check_keys(cluster, controller, export):
         content = {"volume": {"volumeId": source}}
         assert "volume" in controller.create(clone, 8 * MIB, parameters={"class": classes[1]}, volumeContentSource=content)
         assert controller.create(clone, 8 * MIB, parameters={"class": classes[1]}) == "AlreadyExists"
-        stored = cluster.mooseng("file", "info", "-v", f"/k8s/{clone}/data")
+        stored = cluster.mooseng("file", "show", "-v", f"/k8s/{clone}/data")
         assert ("acme" in stored) == (classes[1] == "acme"), stored
-    cluster.mooseng("key", "destroy", "acme", "--erase", "--yes")
-    lost = lambda: sorted(re.findall(r"/k8s/(\w+)/data", cluster.attempt("file", "ls", "--unreadable")))
+    cluster.mooseng("security", "key", "destroy", "acme", "--erase", "--yes")
+    lost = lambda: sorted(re.findall(r"/k8s/(\w+)/data", cluster.attempt("file", "find", "--unreadable")))
     wait_until("only the claims of that class are erased", lambda: lost() == ["gains", "keyed"])
     assert (export / "leaves/data").read_bytes() == data
 
@@ -155,7 +155,7 @@ def check_controller(cluster, controller, export):
     created = controller.create("a", 8 * MIB, parameters={"class": "copies=3", "inodes": "50"})
     assert created == {"volume": {"capacityBytes": str(8 * MIB), "volumeId": "a"}}, created
     assert os.listdir(export) == ["a"] and os.listdir(export / "a") == []
-    assert "copies=3" in cluster.mooseng("class", "get", "/k8s/a")
+    assert "copies=3" in cluster.mooseng("class", "show", "/k8s/a")
     for size, *parameters in (9, "copies=3", "50"), (8, "copies=2", "50"), (8, "copies=3", "51"):
         assert controller.create("a", size * MIB, parameters=dict(zip(["class", "inodes"], parameters))) == "AlreadyExists"
     assert controller.create("b", MIB, BLOCK) == "InvalidArgument"
@@ -185,7 +185,7 @@ def check_controller(cluster, controller, export):
     assert run("rsync", "-naHci", "--delete", f"{export}/a/", export / "clone") == ""
     # The clone has its own class, which is that of the export.
     paths = "/k8s", "/k8s/clone/deep", "/k8s/clone/link", "/k8s/a/link"
-    classes = [cluster.mooseng("class", "get", path).strip() for path in paths]
+    classes = [cluster.mooseng("class", "show", path).strip() for path in paths]
     assert classes == ["copies=2"] * 3 + ["copies=3"], classes
 
 

@@ -217,7 +217,7 @@ def failures(machine):
 
     # The Secret and each node's copy follow a rotation of the CA.
     first = get("secret", "mooseng-credential")["data"]["mount.pem"]
-    cluster.mooseng("ca", "rotate", "--yes")
+    cluster.mooseng("security", "ca", "rotate", "--yes")
     wait_until("the Secret is renewed", lambda: get("secret", "mooseng-credential")["data"]["mount.pem"] != first)
     goes_on()
 

@@ -158,7 +158,7 @@ def audit_verify_finds_tampering(cluster):
     original = first.read_bytes()
     first.write_bytes(original.replace(b'"uid":0', b'"uid":1', 1))
     done = verify()
-    assert done.returncode == 1 and first.name in done.stdout and "were changed" in done.stdout, done
+    assert done.returncode == 2 and first.name in done.stdout and "were changed" in done.stdout, done
     first.write_bytes(original)
     cluster.audit_verify()
 
@@ -169,7 +169,7 @@ def audit_verify_finds_tampering(cluster):
     logger.start().catch_up("events")
     for _ in range(2):
         done = wait_until("the metalogger answers", lambda: (done := verify()) and re.search("are missing|another hash", done.stdout) and done)
-        assert done.returncode == 1, done
+        assert done.returncode == 2, done
         time.sleep(11)
     cluster.audit_verify(since="15s")
 

@@ -195,8 +195,8 @@ def verify_names_damaged_files(cluster):
     for original, damage in (backup, flip), (backup, truncate), (log, os.unlink), (log, truncate), (log, flip):
         shutil.copytree(logger.data, copy, dirs_exist_ok=True)
         damage(copy / "archive" / original.name)
-        for done in cluster.backup_verify.attempt(copy), attempt_restore(cluster, copy, latest=True):
-            assert done.returncode == 1 and original.name in done.stdout + done.stderr, (damage, done)
+        for code, done in (2, cluster.backup_verify.attempt(copy)), (1, attempt_restore(cluster, copy, latest=True)):
+            assert done.returncode == code and original.name in done.stdout + done.stderr, (damage, done)
     assert attempt_restore(cluster, copy, latest=True, allow_damage=True, dry_run=True).returncode == 0
     assert "no restore point" in attempt_restore(cluster, copy, at="2020-01-01T00:00").stderr
     assert "--latest" in attempt_restore(cluster, copy).stderr

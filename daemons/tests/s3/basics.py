@@ -22,7 +22,7 @@ def demo(cluster):
     """`mooseng-s3 up` serves s3cmd, and a mount has the same files."""
     point = cluster.start()
     process, client = start_beside_up(cluster)
-    keys = f"--access_key={client.export_keys}", f"--secret_key={client.secret_key}"
+    keys = f"--access_key={client.access_key}", f"--secret_key={client.secret_key}"
     options = *keys, f"--host={client.host}", f"--host-bucket={client.host}", "--no-ssl", "--region=us-east-1"
 
     def s3cmd(*words):
@@ -86,7 +86,7 @@ def keys_and_metrics(cluster):
     assert viewer.get("/data/a").body == b"12345"
     viewer.put("/data/b").expect("403 AccessDenied")
     viewer.call("DELETE", "/data/a").expect("403 AccessDenied")
-    Client(server.port, viewer.export_keys, client.secret_key).get("/").expect("403 SignatureDoesNotMatch")
+    Client(server.port, viewer.access_key, client.secret_key).get("/").expect("403 SignatureDoesNotMatch")
     client.send("GET", "/data/a").expect("403 AccessDenied")
     assert server.metric('requests_total{operation="PutObject",status="403"}') == 1
     assert server.metric('request_seconds_count{operation="PutObject"}') == 2

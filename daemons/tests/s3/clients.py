@@ -143,7 +143,7 @@ duckdb.sql("CREATE SECRET (TYPE s3, ENDPOINT '{}', KEY_ID '{}', SECRET '{}', URL
 duckdb.sql("COPY (SELECT range AS n, range % 4 AS part FROM range(1000000)) TO 's3://data/set' (FORMAT parquet, PARTITION_BY (part))")
 rows = duckdb.sql("SELECT count(*), sum(n) FROM 's3://data/set/*/*.parquet' WHERE part = 1").fetchall()
 assert rows == [(250_000, sum(range(1, 1_000_000, 4)))], rows
-""", client.host, client.export_keys, client.secret_key)
+""", client.host, client.access_key, client.secret_key)
 
 
 @on_both
@@ -173,7 +173,7 @@ def boto3_client(client, read_timeout=60, **options):
     import boto3
     from botocore.config import Config
 
-    keys = {"aws_access_key_id": client.export_keys, "aws_secret_access_key": client.secret_key}
+    keys = {"aws_access_key_id": client.access_key, "aws_secret_access_key": client.secret_key}
     config = Config(signature_version="s3v4", read_timeout=read_timeout, retries={"total_max_attempts": 1})
     return boto3.client("s3", **{"endpoint_url": client.url, "region_name": "us-east-1", "config": config} | keys | options)
 

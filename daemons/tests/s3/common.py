@@ -65,7 +65,7 @@ class Client:
 
     def __init__(self, port, access_key, secret_key):
         self.port = port
-        self.export_keys = access_key
+        self.access_key = access_key
         self.secret_key = secret_key
         self.host = f"127.0.0.1:{port}"
         self.url = f"http://{self.host}"
@@ -97,12 +97,12 @@ class Client:
         date = self.date()
         headers = {"host": self.host, "x-amz-date": date, "x-amz-content-sha256": payload} | (headers or {})
         target, signature = self.sign(method, path, query or {}, headers, date, headers["x-amz-content-sha256"])
-        fields = f"Credential={self.export_keys}/{self.scope(date)}, SignedHeaders={';'.join(sorted(headers))}"
+        fields = f"Credential={self.access_key}/{self.scope(date)}, SignedHeaders={';'.join(sorted(headers))}"
         return target, headers | {"authorization": f"AWS4-HMAC-SHA256 {fields}, Signature={signature}"}
 
     def link(self, method, path, seconds=60):
         date = self.date()
-        query = {"X-Amz-Algorithm": "AWS4-HMAC-SHA256", "X-Amz-Credential": f"{self.export_keys}/{self.scope(date)}"}
+        query = {"X-Amz-Algorithm": "AWS4-HMAC-SHA256", "X-Amz-Credential": f"{self.access_key}/{self.scope(date)}"}
         query |= {"X-Amz-Date": date, "X-Amz-Expires": str(seconds), "X-Amz-SignedHeaders": "host"}
         target, signature = self.sign(method, path, query, {"host": self.host}, date, UNSIGNED)
         return f"{target}&X-Amz-Signature={signature}"
@@ -155,7 +155,7 @@ class Client:
 
     def variables(self):
         """The environment of a real client."""
-        keys = {"AWS_ACCESS_KEY_ID": self.export_keys, "AWS_SECRET_ACCESS_KEY": self.secret_key}
+        keys = {"AWS_ACCESS_KEY_ID": self.access_key, "AWS_SECRET_ACCESS_KEY": self.secret_key}
         own = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
         return own | keys | {"AWS_ENDPOINT_URL": self.url, "AWS_DEFAULT_REGION": "us-east-1", "AWS_REGION": "us-east-1"}
 
@@ -224,7 +224,7 @@ class S3Cluster(FourGroups):
 
     def minio(self):
         client = Client(9500, "minio-user", "minio-secret")
-        variables = {"MINIO_ROOT_USER": client.export_keys, "MINIO_ROOT_PASSWORD": client.secret_key, "MINIO_BROWSER": "off"}
+        variables = {"MINIO_ROOT_USER": client.access_key, "MINIO_ROOT_PASSWORD": client.secret_key, "MINIO_BROWSER": "off"}
         command = "minio", "server", "--quiet", "--address", client.host, self.root / "minio"
         self.launch(*command, env=os.environ | variables | {"HOME": str(self.root)})
         wait_until("MinIO has a bucket", lambda: is_listening(client.port) and client.put("/data").status == 200)

@@ -24,7 +24,7 @@ KEY = {"Bucket": "data", "Key": "key"}
 def default_boto3(client):
     import boto3
 
-    keys = {"aws_access_key_id": client.export_keys, "aws_secret_access_key": client.secret_key}
+    keys = {"aws_access_key_id": client.access_key, "aws_secret_access_key": client.secret_key}
     return boto3.client("s3", endpoint_url=client.url, region_name="us-east-1", **keys)
 
 

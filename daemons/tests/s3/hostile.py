@@ -44,9 +44,9 @@ def check_forms_and_version_2(client):
     form = {"content-type": "Multipart/Form-Data; boundary=x"}
     with client.begin("POST", "/data", form, 5 << 30) as connection:
         Reply.read(connection).expect("501 NotImplemented")
-    link = f"/data/secret?AWSAccessKeyId={client.export_keys}&Expires=9999999999&%53ignature=x"
+    link = f"/data/secret?AWSAccessKeyId={client.access_key}&Expires=9999999999&%53ignature=x"
     client.send("GET", link).expect("403 SignatureDoesNotMatch")
-    assert b"s3v4" in client.send("GET", "/data", {"authorization": f"AWS {client.export_keys}:x"}).expect("400 InvalidRequest").body
+    assert b"s3v4" in client.send("GET", "/data", {"authorization": f"AWS {client.access_key}:x"}).expect("400 InvalidRequest").body
 
 
 def check_unknown_operations(client):

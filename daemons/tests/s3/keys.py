@@ -10,7 +10,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from common import Reply
-from harness import run, wait_until
+from harness import run, token_in, wait_until
 
 MIB = 1 << 20
 ANNA = "rw", "squash=all", "uid=1000", "gid=1000"
@@ -53,7 +53,7 @@ def scanner(cluster):
     client.call("HEAD", "/data/pin", headers={"if-match": md5}).expect("412")
     for method in "GET", "DELETE":
         client.call(method, "/data/pin", query={"tagging": ""}).expect("403 AccessDenied")
-    token = cluster.export_create("mounted", "/inbox", *ANNA, SCANNER).split()[-2]
+    token = token_in(cluster.export_create("mounted", "/inbox", *ANNA, SCANNER))
     point = cluster.mount(source=token, credential=cluster.root / "scanner.pem")
     (point / "data/written").write_text("by a mount")
     try:

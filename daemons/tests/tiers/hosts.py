@@ -112,7 +112,7 @@ def a_frozen_disk_stops_no_other(cluster):
 
 def answering_disks(cluster, host):
     own = [disk for disk in cluster.status_json()["chunk_servers"] if disk["address"].startswith(f"{host.address}:")]
-    return sum("parts" in disk for disk in own)
+    return sum(disk["parts"] is not None for disk in own)
 
 
 def a_host_outlives_its_first_disk(cluster):

@@ -10,7 +10,7 @@ FILES = "loose/first", "loose/second", "exact/first"
 
 
 def holders(cluster):
-    return {disk["server"] for disk in cluster.status_json()["chunk_servers"] if disk.get("parts", 1)}
+    return {disk["server"] for disk in cluster.status_json()["chunk_servers"] if disk["parts"] != 0}
 
 
 def assigned(cluster):

@@ -119,7 +119,7 @@ def slice_memory(cluster):
         assert 0 < each < 400
 
     def has_two_parts_each():
-        return sum(disk.get("parts", 0) for disk in cluster.status_json()["chunk_servers"]) == 2 * count
+        return sum(disk["parts"] or 0 for disk in cluster.status_json()["chunk_servers"]) == 2 * count
 
     def has_grown_by(extra):
         stored = summary(cluster, "sized")["stages"][0]["stored_bytes"]
