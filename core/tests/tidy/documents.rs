@@ -75,3 +75,13 @@ fn the_first_page_is_short() {
     let words = fs::read_to_string(crate::root().join("README.md")).unwrap().split_whitespace().count();
     assert!(words < 1_000, "README.md has {words} words. Move details to docs/.");
 }
+
+#[test]
+fn the_guide_has_ten_short_pages() {
+    let pages = entries(&crate::root().join("docs/manual/guide"));
+    assert_eq!(pages.len(), 10, "Put a further subject into a topic in docs/manual.");
+    for page in pages {
+        let words = fs::read_to_string(&page).expect("a page is UTF-8").split_whitespace().count();
+        assert!(words <= 800, "{} has {words} words. Move details to a topic.", page.display());
+    }
+}
