@@ -138,7 +138,7 @@ mod tests {
         while handles.admit(greedy, usize::MAX).is_ok() {
             handles.charge(handles.add(()).unwrap(), greedy, InodeId::ROOT);
         }
-        assert_eq!((handles.count(), handles.admit(modest, 2)), (790, Ok(())));
+        assert_eq!((handles.count(), handles.admit(modest, 2)), (776, Ok(())));
         handles.remove(HandleId(1)).unwrap();
         assert_eq!(handles.admit(greedy, usize::MAX), Ok(()));
     }
