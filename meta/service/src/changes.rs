@@ -344,7 +344,7 @@ impl FileStateMachine {
                     self.clients.remove(&session);
                     self.opens.ended(session);
                     self.end_leases(session);
-                    self.end_lock_waits(session);
+                    self.lock_waits.fail_session(session);
                 }
             }
         }

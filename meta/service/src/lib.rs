@@ -407,7 +407,7 @@ impl StateMachine for FileStateMachine {
         self.deletion.refuse(denied);
         self.transactions.refuse(denied);
         self.volumes.refuse(denied);
-        self.refuse_lock_waits(denied);
+        self.lock_waits.refuse_all(denied);
     }
 
     fn fenced(&mut self, denied: &Denied) {

@@ -180,6 +180,33 @@ impl Leasing {
             let _ = poll.reply.send(Err(denied.clone()));
         }
     }
+
+    fn defer_poll(&mut self, session: SessionId, entry: DeferredPoll) {
+        let proposed = self.deferred.get(&session).is_some_and(|older| older.proposed);
+        let older = self.deferred.insert(session, DeferredPoll { proposed, ..entry });
+        if let Some(older) = older {
+            let _ = older.waiting.reply.send(Err(caching_not_enabled()));
+        }
+    }
+
+    /// Refuses changes that have waited too long for leases; their clients retry. A client has a limited
+    /// window of changes in flight, and may need it for the changes that this one waits for.
+    fn time_out_parked(&mut self, now: Instant) {
+        let Self { table, parked, .. } = self;
+        let hold = table.config().hold();
+        let is_late = |proposal: &Proposal| proposal.is_client_change() && now >= proposal.arrived + hold;
+        if !parked.iter().any(is_late) {
+            return;
+        }
+        probe!("a change times out waiting for leases");
+        let (late, rest): (VecDeque<_>, _) = std::mem::take(parked).into_iter().partition(is_late);
+        *parked = rest;
+        for proposal in late {
+            table.expect_retry(proposal.change.number, proposal.change.session, now);
+            table.timed_out(proposal.change.number);
+            let _ = proposal.reply.send(Err(Denied::Overloaded));
+        }
+    }
 }
 
 impl FileStateMachine {
@@ -443,7 +470,7 @@ impl FileStateMachine {
         }
         if polled == PollAction::Defer {
             let entry = DeferredPoll { waiting: PendingPoll { reply, until }, poll, proposed: false };
-            return self.defer_poll(session, entry);
+            return self.leasing.defer_poll(session, entry);
         }
         self.recall_deposed_claims(&poll, now);
         if self.leasing.table.is_overdue(session, &self.opens, now) {
@@ -475,14 +502,6 @@ impl FileStateMachine {
             self.group.env.note(Event::Note(line));
         }
         let _ = reply.send(Err(Denied::Unavailable("the session has not answered a recall".into())));
-    }
-
-    fn defer_poll(&mut self, session: SessionId, entry: DeferredPoll) {
-        let proposed = self.leasing.deferred.get(&session).is_some_and(|older| older.proposed);
-        let older = self.leasing.deferred.insert(session, DeferredPoll { proposed, ..entry });
-        if let Some(older) = older {
-            let _ = older.waiting.reply.send(Err(caching_not_enabled()));
-        }
     }
 
     /// Resumes deferred polls whose sessions may now cache, and proposes to enable caching for the others.
@@ -541,7 +560,7 @@ impl FileStateMachine {
     pub(crate) fn tick_leases(&mut self) {
         self.reads.unpark();
         let now = self.group.now();
-        self.time_out_parked(now);
+        self.leasing.time_out_parked(now);
         self.leasing.table.expire_withheld(now);
         self.leasing.table.expire_cooldowns(now);
         self.leasing.table.waiters.expire(now);
@@ -566,25 +585,6 @@ impl FileStateMachine {
     pub(crate) fn share_lease_budget(&mut self) {
         let leases_max = self.lease_share.update(self.leasing.table.count());
         self.leasing.table.set_limit(leases_max);
-    }
-
-    /// Refuses changes that have waited too long for leases; their clients retry. A client has a limited
-    /// window of changes in flight, and may need it for the changes that this one waits for.
-    fn time_out_parked(&mut self, now: Instant) {
-        let Leasing { table, parked, .. } = &mut self.leasing;
-        let hold = table.config().hold();
-        let is_late = |proposal: &Proposal| proposal.is_client_change() && now >= proposal.arrived + hold;
-        if !parked.iter().any(is_late) {
-            return;
-        }
-        probe!("a change times out waiting for leases");
-        let (late, rest): (VecDeque<_>, _) = std::mem::take(parked).into_iter().partition(is_late);
-        *parked = rest;
-        for proposal in late {
-            table.expect_retry(proposal.change.number, proposal.change.session, now);
-            table.timed_out(proposal.change.number);
-            let _ = proposal.reply.send(Err(Denied::Overloaded));
-        }
     }
 
     pub(crate) fn reply_to_poll(&mut self, session: SessionId) {

@@ -1,7 +1,7 @@
 //! Connects calls that wait for file locks to the leader's wait queues.
 
 use super::deadlock::WaitEdge;
-use super::waits::WaitRequest;
+use super::waits::{LockWaits, WaitRequest};
 use crate::FileStateMachine;
 use crate::leases::Grant;
 use crate::request::ReadReply;
@@ -62,16 +62,18 @@ impl FileStateMachine {
             let _ = reply.send(Ok(ReadReply::Outcome(outcome, applied, Grant::default())));
         }
     }
+}
 
+impl LockWaits<Responder<ReadReply>> {
     /// Fails the lock waits of an ended session.
-    pub(crate) fn end_lock_waits(&mut self, session: SessionId) {
-        for reply in self.lock_waits.ended(session) {
+    pub(crate) fn fail_session(&mut self, session: SessionId) {
+        for reply in self.ended(session) {
             let _ = reply.send(Ok(ReadReply::UnknownSession));
         }
     }
 
-    pub(crate) fn refuse_lock_waits(&mut self, denied: &Denied) {
-        for reply in self.lock_waits.clear() {
+    pub(crate) fn refuse_all(&mut self, denied: &Denied) {
+        for reply in self.clear() {
             let _ = reply.send(Err(denied.clone()));
         }
     }
