@@ -13,13 +13,10 @@ mod actions;
 mod assets;
 mod audit_log;
 pub(crate) mod bench;
-
 mod files;
 mod history;
-
 mod login;
 pub(crate) mod openapi;
-
 mod state;
 
 use crate::console::Console;

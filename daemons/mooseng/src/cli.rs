@@ -15,8 +15,6 @@ mod capacity;
 mod chunk;
 mod client;
 mod cluster;
-mod version;
-
 mod console;
 mod copy;
 mod credential;
@@ -35,7 +33,6 @@ mod meta;
 mod metalogger;
 mod mount;
 mod new_store;
-mod node;
 mod ns;
 mod output;
 mod process;
@@ -49,6 +46,7 @@ mod top;
 mod trace;
 mod tree;
 mod up;
+mod version;
 mod wan;
 mod watch;
 
@@ -203,14 +201,11 @@ mod tests {
         for line in
             ["server chunk", "server gateway", "server console", "mount point", "status", "debug ns ls /"]
         {
-            for flag in ["--metadata", "--meta"] {
-                let line = format!("mooseng {line} {flag} a:1");
-                let matches = command().try_get_matches_from(line.split(' ')).expect(&line);
-                let (_, leaf) = std::iter::successors(matches.subcommand(), |(_, inner)| inner.subcommand())
-                    .last()
-                    .unwrap();
-                assert_eq!(leaf.get_one::<String>("metadata").unwrap(), "a:1");
-            }
+            let line = format!("mooseng {line} --metadata a:1");
+            let matches = command().try_get_matches_from(line.split(' ')).expect(&line);
+            let (_, leaf) =
+                std::iter::successors(matches.subcommand(), |(_, inner)| inner.subcommand()).last().unwrap();
+            assert_eq!(leaf.get_one::<String>("metadata").unwrap(), "a:1");
         }
     }
 

@@ -22,8 +22,6 @@ use std::path::{Path, PathBuf};
 pub struct SettingKey {
     /// The name in the file and in the flag, in kebab-case.
     pub name: &'static str,
-    pub alias: Option<&'static str>,
-
     /// The placeholder for the value in help texts.
     pub value_name: &'static str,
     pub default: Option<&'static str>,
@@ -43,17 +41,7 @@ pub const fn key(
     default: Option<&'static str>,
     help: &'static str,
 ) -> SettingKey {
-    SettingKey { name, alias: None, value_name, default, help }
-}
-
-impl SettingKey {
-    pub const fn with_alias(self, alias: &'static str) -> Self {
-        Self { alias: Some(alias), ..self }
-    }
-
-    pub fn names(&self) -> impl Iterator<Item = &'static str> {
-        [Some(self.name), self.alias].into_iter().flatten()
-    }
+    SettingKey { name, value_name, default, help }
 }
 
 /// A section of the file, and the keys it may have.
@@ -121,7 +109,7 @@ impl Section {
                 "DIRECTORY" => flag.value_hint(ValueHint::DirPath),
                 _ => flag.value_hint(ValueHint::Other),
             };
-            command.arg(flag.visible_aliases(key.alias))
+            command.arg(flag)
         })
     }
 
@@ -144,15 +132,13 @@ impl RoleSettings {
         let file = path.map(|path| ConfigFile::read(path, sections)).transpose()?.unwrap_or_default();
         let mut values = BTreeMap::new();
         for key in section.keys {
-            let mut variables = key.names().map(|name| section.variable(name));
             let found = match flags.get_one::<String>(key.name) {
                 Some(text) => Some((text.clone(), Source::Flag)),
                 None if SHARED.contains(&key.name) && file.value(section.name, key.name).is_some() => None,
-                None if SHARED.contains(&key.name) => {
+                None => {
                     let name = section.variable(key.name);
                     variable(&name).map(|text| (text, Source::Environment(name)))
                 }
-                None => variables.find_map(|name| Some((variable(&name)?, Source::Environment(name)))),
             };
             values.extend(found.map(|found| (key.name, found)));
         }

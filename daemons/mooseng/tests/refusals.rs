@@ -116,7 +116,7 @@ fn up_rejects_port_conflicts_and_bad_directories() {
     let directory = TempDir::fresh();
     let data = directory.path().join("data");
     let up = |options: &[&str]| {
-        let own = ["up", "--mount", "none", "--dir", data.to_str().expect("UTF-8")];
+        let own = ["up", "--mount", "none", "--data", data.to_str().expect("UTF-8")];
         refusal(&[&own[..], options].concat())
     };
     for (options, expected) in [

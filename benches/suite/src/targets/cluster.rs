@@ -173,7 +173,7 @@ impl Cluster {
     /// The mount is soft, so that a failed cluster ends the benchmark.
     pub(crate) fn mount(&self, name: &str) -> Result<Mounted> {
         let namespace = self.link.as_ref().map_or(&self.namespace, |link| &link.client);
-        let mut arguments = format!("mount --soft --state state --meta {}", self.addresses());
+        let mut arguments = format!("mount --soft --state state --metadata {}", self.addresses());
         if self.build.lazy_io {
             arguments += " --lazy-io";
         }
@@ -187,7 +187,7 @@ impl Cluster {
     }
 
     pub(crate) fn mount_second_region(&self, name: &str) -> Result<Mounted> {
-        let arguments = format!("mount --soft --state state --meta {SECOND_REGION_SERVERS}");
+        let arguments = format!("mount --soft --state state --metadata {SECOND_REGION_SERVERS}");
         Mounted::start(&self.host, name, &mut self.command(&self.namespace, &arguments))
     }
 

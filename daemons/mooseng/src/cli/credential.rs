@@ -24,8 +24,7 @@ pub(super) const METADATA: SettingKey = key(
     "HOST:PORT,…",
     Some("127.0.0.1:9421,127.0.0.1:9422,127.0.0.1:9423"),
     "Addresses of the metadata servers",
-)
-.with_alias("meta");
+);
 
 pub(super) const CREDENTIAL: SettingKey = key(
     "credential",

@@ -1,12 +1,16 @@
-//! What `cluster init` and `host join` do to this computer: they write its settings and credentials, and start its
-//! servers.
+//! The commands that change this computer, such as `host join` and `disk add`. They write its settings and credentials,
+//! and start its servers.
 
+pub(super) mod add_disk;
+pub(super) mod bucket;
 mod bucket_file;
 mod disk_file;
 mod files;
+pub(super) mod join;
 mod options;
 mod services;
 pub(super) mod stores;
+pub(super) mod supervised;
 
 pub(super) use bucket_file::BucketFile;
 pub(super) use disk_file::{DiskFile, configured_kind, disk_files};

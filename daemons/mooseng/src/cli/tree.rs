@@ -1,11 +1,11 @@
 //! The tree of commands. Its words and flags are frozen, except below `debug` and `bench`.
 
 use super::failure::CliError;
-use super::node::{add_disk, bucket, join};
+use super::host::{add_disk, bucket, join, supervised};
 use super::{
     actions, audit, backup, bench, ca, cache, capacity, chunk, client, cluster, console, copy, credential,
-    events, fsck, gateway, help, import, meta, metalogger, mount, node, ns, profile, report, restore, top,
-    trace, up, version, wan, watch,
+    events, fsck, gateway, help, import, meta, metalogger, mount, ns, profile, report, restore, top, trace,
+    up, version, wan, watch,
 };
 use clap::{ArgMatches, Command};
 use mooseng_admin::actions::ACTIONS;
@@ -85,7 +85,7 @@ const COMMANDS: &[Entry] = &[
     ("server gateway", gateway::command, gateway::run),
     ("server metalogger", metalogger::command, metalogger::run),
     ("server console", console::command, console::run),
-    ("server all", client::command::<node::supervised::RunOptions>, node::supervised::run),
+    ("server all", client::command::<supervised::RunOptions>, supervised::run),
     ("debug report", report::command, report::run),
     ("debug profile", profile::command, profile::run),
     ("debug trace", client::command::<trace::TraceOptions>, trace::run),

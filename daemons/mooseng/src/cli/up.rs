@@ -54,7 +54,7 @@ use supervisor::{ProcessSpec, Supervisor, SupervisorConfig};
 pub(super) static SECTION: Section = Section {
     name: "up",
     keys: &[
-        key("data", "DIRECTORY", Some("mooseng-data"), "Directory for all data and logs").with_alias("dir"),
+        key("data", "DIRECTORY", Some("mooseng-data"), "Directory for all data and logs"),
         key("port", "NUMBER", Some("9421"), "First of the metadata servers' consecutive ports"),
         key("servers", "NUMBER", Some("3"), "Number of metadata servers: 1, 3 or 5"),
         groups::GROUPS,

@@ -54,9 +54,7 @@ impl ConfigFile {
                 return invalid(format!("`{name}` is a section"), &format!("write [{name}]"));
             };
             for (key, value) in entries {
-                let Some(definition) =
-                    section.keys.iter().find(|known| known.names().any(|name| name == key))
-                else {
+                let Some(definition) = section.keys.iter().find(|known| known.name == key) else {
                     let known = section.keys.iter().map(|key| key.name).collect::<Vec<_>>().join(", ");
                     return invalid(format!("[{name}] has no key `{key}`"), &format!("use one of: {known}"));
                 };

@@ -13,7 +13,7 @@ static SECTION: Section = Section {
     keys: &[
         key("listen", "HOST:PORT", None, "Where to listen"),
         key("session-life", "TIME", Some("60s"), "How long one lives"),
-        key("peers", "LIST", None, "All servers").with_alias("members"),
+        key("peers", "LIST", None, "All servers"),
     ],
 };
 static OTHER: Section = Section { name: "chunk", keys: &[] };
@@ -43,14 +43,6 @@ fn flags_override_variables_and_variables_override_the_file() {
     assert_eq!(all.get::<Address>("listen"), Ok(Address::new("variable:2")));
     let peers: Vec<Address> = all.get("peers").unwrap();
     assert_eq!(peers[1], Address::new("b:2"));
-    for (flag, variables, file) in [
-        (&["--members", "c:3"][..], &[][..], ""),
-        (&[], &[("MOOSENG_META_MEMBERS", "c:3")], ""),
-        (&[], &[], "[meta]\nmembers = \"c:3\"\n"),
-    ] {
-        let peers: Vec<Address> = settings(flag, variables, file).get("peers").unwrap();
-        assert_eq!(peers[0], Address::new("c:3"), "the alias is accepted");
-    }
     let none = settings(&[], &[], "");
     assert_eq!(none.get::<Duration>("session-life"), Ok(Duration::from_secs(60)), "the default");
     assert_eq!(none.find::<Address>("listen"), Ok(None));

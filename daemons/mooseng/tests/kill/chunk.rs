@@ -31,6 +31,7 @@ const WRITERS: u64 = 8;
 
 fn start_server(data: &Path, address: &Address) -> KillOnDrop {
     let child = crate::binary::mooseng(&[
+        "server",
         "chunk",
         "--create",
         "--server",

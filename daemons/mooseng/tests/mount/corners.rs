@@ -101,7 +101,7 @@ fn locks_work_outside_the_pid_namespace_of_the_mount() {
     let Some(mounted) = Mounted::start("locks_work_outside_the_pid_namespace_of_the_mount") else { return };
     MountNamespace::create().shell(&format!(
         "mkdir m; mkfifo ready
-         unshare -pf mooseng mount --meta {} --credential {}/credentials/operator*.pem m >ready 2>log &
+         unshare -pf mooseng mount --metadata {} --credential {}/credentials/operator*.pem m >ready 2>log &
          read line <ready; cd m; python3 -c '{LOCKER}'",
         mounted.cluster.addresses(),
         mounted.cluster.directory().display()

@@ -148,7 +148,7 @@ fn sources_and_flags_are_understood(host: &MountNamespace, cluster: &Cluster) {
     host.shell("mv /etc/mooseng/host.toml /etc/mooseng/moved.toml");
     for command in [
         format!("mount -t mooseng {servers}:/home other"),
-        format!("mount -n -t mooseng -o meta={servers},soft,timeo=2m mooseng:/home other"),
+        format!("mount -n -t mooseng -o metadata={servers},soft,timeo=2m mooseng:/home other"),
         "mount -s -t fuse.mooseng -o config=/etc/mooseng/moved.toml,fast mooseng:/home other".to_owned(),
         format!("mooseng mount {servers}:/home other -o ro --background"),
     ] {
@@ -172,7 +172,7 @@ fn failures_have_one_line_and_an_exit_code(host: &MountNamespace, cluster: &Clus
         ("-o fast=1 mooseng:/ other", 1, "option fast=1: unknown; remove it, or see mount.mooseng(8)"),
         ("-f -o timeo=600 mooseng:/ other", 1, "timeo: \"600\" (command line) has no unit; use "),
         ("-o config=/none mooseng:/ other", 1, "/none: No such file or directory"),
-        ("-o meta=a:1 b:/ other", 1, "metadata: the source names the metadata servers, too"),
+        ("-o metadata=a:1 b:/ other", 1, "metadata: the source names the metadata servers, too"),
         ("-N $$ mooseng:/ other", 1, "-N: not supported"),
         ("node1 other", 1, "source: `node1` has no `:/`; use mooseng:/PATH or HOST[:PORT],…:/PATH"),
         ("mooseng:/ /mnt/none", 32, "mount point /mnt/none: does not exist"),

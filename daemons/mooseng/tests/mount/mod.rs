@@ -150,7 +150,7 @@ impl ExtraMount {
     }
 
     pub(crate) fn start_at(servers: &str, options: &[&str]) -> Self {
-        Self::start_with(&[&["--meta", servers], options].concat())
+        Self::start_with(&[&["--metadata", servers], options].concat())
     }
 
     fn start_with(arguments: &[&str]) -> Self {

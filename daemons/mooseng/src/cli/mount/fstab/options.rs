@@ -53,24 +53,23 @@ impl FstabOptions {
             if ignored || option.starts_with("x-") || option.starts_with("X-") || read.kernel.add(option) {
                 continue;
             }
-            let (name, mut value) =
-                match (name, value, keys().find(|key| key.names().any(|known| known == name))) {
-                    ("remount", None, _) => {
-                        read.remount = true;
-                        continue;
-                    }
-                    ("hard", None, _) => ("soft", "false".to_owned()),
-                    ("config", Some(value), _) => ("config", value.to_owned()),
-                    (_, Some(value), Some(key)) => (key.name, value.to_owned()),
-                    (_, None, Some(key)) if key.value_name == SWITCH => (key.name, "true".to_owned()),
-                    ("config", None, _) | (_, None, Some(_)) => {
-                        return Err(CliError::Usage(format!("option {name}: has no value; write {name}=…")));
-                    }
-                    _ => {
-                        unknown.push(option);
-                        continue;
-                    }
-                };
+            let (name, mut value) = match (name, value, keys().find(|key| key.name == name)) {
+                ("remount", None, _) => {
+                    read.remount = true;
+                    continue;
+                }
+                ("hard", None, _) => ("soft", "false".to_owned()),
+                ("config", Some(value), _) => ("config", value.to_owned()),
+                (_, Some(value), Some(key)) => (key.name, value.to_owned()),
+                (_, None, Some(key)) if key.value_name == SWITCH => (key.name, "true".to_owned()),
+                ("config", None, _) | (_, None, Some(_)) => {
+                    return Err(CliError::Usage(format!("option {name}: has no value; write {name}=…")));
+                }
+                _ => {
+                    unknown.push(option);
+                    continue;
+                }
+            };
             // The commas in a list of addresses also separate options.
             let continues =
                 |next: &&str| name == "metadata" && !next.contains('=') && Address::from_text(next).is_ok();
@@ -114,7 +113,10 @@ mod tests {
                 "--soft=true --timeo=5s --options=noexec,strictatime,ro",
             ),
             ("soft,hard,timeo=1s,timeo=2s", "--soft=false --timeo=2s"),
-            ("meta=a:1,b:2,[::1]:3,http=c:4,config=/f", "--config=/f --http=c:4 --metadata=a:1,b:2,[::1]:3"),
+            (
+                "metadata=a:1,b:2,[::1]:3,http=c:4,config=/f",
+                "--config=/f --http=c:4 --metadata=a:1,b:2,[::1]:3",
+            ),
             ("write-behind=off", "--write-behind=off"),
             ("nodiratime,noatime", "--options=noatime"),
         ] {
