@@ -68,7 +68,7 @@ pub(crate) fn all_done(lines: Vec<String>) -> Result<Outcome<Done>> {
 #[derive(Clone, Serialize, ToSchema)]
 pub struct DryRun {
     /// What the action would do.
-    effect: String,
+    pub effect: String,
 }
 
 /// A list of any length. A command prints each item at once, and the REST API returns the first ones.

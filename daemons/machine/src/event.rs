@@ -104,7 +104,7 @@ impl LogEvent {
         }
         let mut object = json!({ "time": utc(time), "level": self.level.to_string(), "kind": self.kind, "message": self.message });
         for (field, value) in &self.fields {
-            object[*field] = json!(value);
+            object[*field] = (*value).into();
         }
         object.to_string()
     }

@@ -54,7 +54,7 @@ use crate::settings::{RoleSettings, Section, SettingsError};
 use clap::ArgMatches;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use failure::CliError;
-use mooseng_admin::action::{to_json, usage_line};
+use mooseng_admin::action::{DryRun, usage_line};
 use mooseng_admin::error::{AdminError, EXIT_ERROR, EXIT_UNKNOWN, ErrorCode, ErrorReply};
 use mooseng_fs::renewal;
 use mooseng_machine::stderr;
@@ -99,12 +99,15 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> u8 {
         Ok(()) => 0,
         Err(CliError::Reported { exit_code }) => exit_code,
         Err(CliError::Admin(AdminError::BrokenPipe)) => exit(1),
+        Err(CliError::Admin(AdminError::DryRun(effect))) if tree::wants_json(&matches) => {
+            output::print_object(&DryRun { effect }).map_or(1, |()| 0)
+        }
         Err(CliError::Admin(AdminError::DryRun(effect))) => {
             output::print_line(output::escaped(&effect)).map_or(1, |()| 0)
         }
         Err(failure) => {
             if tree::wants_json(&matches) {
-                output::announce(to_json(&ErrorReply::of(failure.code(), &failure)));
+                let _ = output::print_object(&ErrorReply::of(failure.code(), &failure));
             }
             stderr::log_error(&failure);
             match failure {

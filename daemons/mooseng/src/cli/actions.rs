@@ -21,8 +21,11 @@ use std::path::Path;
 const WITHOUT_SESSION: &str = "file holders";
 
 pub(super) fn command(action: &Entry) -> Command {
-    let json = Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print JSON");
-    client::flags((action.command)().arg(json))
+    client::flags((action.command)().arg(json_flag()))
+}
+
+pub(super) fn json_flag() -> Arg {
+    Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print JSON")
 }
 
 /// Replaces the parsers that must not look at this computer when the console runs them.

@@ -2,14 +2,14 @@
 
 use super::client::{parse_subcommand, run_client};
 use super::failure::CliError;
-use super::output::print_line;
+use super::output::{print_line, surface};
 use super::{credential, renewal};
 use clap::{ArgMatches, Args};
 use mooseng_admin::actions::authority::status;
 use mooseng_admin::actions::host::hosts::call_hosts;
 use mooseng_admin::ca::{awaited, step};
 use mooseng_admin::consent::Consent;
-use mooseng_admin::context::{ClientSettings, Surface};
+use mooseng_admin::context::ClientSettings;
 use mooseng_admin::leader::Leader;
 use mooseng_core::env::sleep;
 use mooseng_core::identity::Role;
@@ -80,7 +80,7 @@ async fn rotate(
     if force || forget || request.steps.is_multiple_of(RotationStage::ALL.len() as u64) {
         let skipped = if force { " Hosts and mounts that do not follow are shut out." } else { "" };
         let lost = if forget { " The new master.key restores no earlier backup." } else { "" };
-        consent.ask(Surface::Text, &format!("{EFFECT}{skipped}{lost}")).await?;
+        consent.ask(surface(), &format!("{EFFECT}{skipped}{lost}")).await?;
     }
     consent.announce("This follows the rotation in progress.")?;
     call_hosts(leader, async |client, deadline| client.rotate_authority(&request, deadline).await).await?;

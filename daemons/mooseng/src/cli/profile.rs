@@ -2,11 +2,12 @@
 
 pub(super) mod socket;
 
+use super::actions::json_flag;
 use super::failure::CliError;
 use super::output::{escaped, human_size, print_line, table};
 use super::process::{run_main, stop_signal};
 use crate::settings::FromText;
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgMatches, Command, value_parser};
 use mooseng_core::telemetry::{Family, Histogram, nanos};
 use mooseng_net::hosts::to_hex;
 use mooseng_net::proto::telemetry::{SlowCall, TelemetryReport};
@@ -38,7 +39,7 @@ pub(super) fn command() -> Command {
         .after_help("Requests that the kernel answers from its caches never reach the mount.")
         .arg(point.help("Where the file system is mounted"))
         .arg(time.value_parser(Duration::from_text).help("How long to measure; Ctrl-C ends earlier"))
-        .arg(Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print JSON"))
+        .arg(json_flag())
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {

@@ -4,8 +4,8 @@ use super::failure::CliError;
 use super::host::{add_disk, bucket, join, supervised};
 use super::{
     actions, audit, backup, bench, ca, cache, capacity, chunk, client, cluster, console, copy, credential,
-    events, fsck, gateway, help, import, meta, metalogger, mount, ns, profile, report, restore, top, trace,
-    up, version, wan, watch,
+    events, fsck, gateway, help, import, meta, metalogger, mount, ns, output, profile, report, restore, top,
+    trace, up, version, wan, watch,
 };
 use clap::{ArgMatches, Command};
 use mooseng_admin::actions::ACTIONS;
@@ -98,6 +98,24 @@ const COMMANDS: &[Entry] = &[
     ("security ca rotate", client::command::<ca::RotateOptions>, ca::run),
 ];
 
+/// The commands that report their progress in sentences. With `--json`, each is the `message` of an object on one line.
+const REPORT_IN_SENTENCES: &[&str] = &[
+    "backup release",
+    "cluster init",
+    "disk add",
+    "disk bucket add",
+    "disk bucket rm",
+    "file clone",
+    "file import",
+    "host join",
+    "security audit verify",
+    "security ca rotate",
+    "snapshot rollback",
+    "token create console",
+    "token redeem",
+    "trash restore",
+];
+
 pub(super) fn is_first_word(word: &str) -> bool {
     HEADINGS.iter().any(|(_, words)| words.contains(&word))
 }
@@ -107,7 +125,7 @@ pub(super) fn command() -> Command {
         .about("A distributed POSIX file system")
         .version(version::version())
         .disable_help_subcommand(true);
-    let program = with_local_parsers(with_children(program, ""));
+    let program = with_json_flags(with_local_parsers(with_children(program, "")), "");
     let template =
         format!("{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}Options:\n{{options}}\n", overview(&program));
     program.help_template(template)
@@ -115,6 +133,16 @@ pub(super) fn command() -> Command {
 
 fn with_local_parsers(command: Command) -> Command {
     command.mut_args(actions::with_local_parser).mut_subcommands(with_local_parsers)
+}
+
+fn with_json_flags(command: Command, words: &str) -> Command {
+    if REPORT_IN_SENTENCES.contains(&words) {
+        return command.arg(actions::json_flag());
+    }
+    command.mut_subcommands(|inner| {
+        let words = format!("{words} {}", inner.get_name());
+        with_json_flags(inner, words.trim_start())
+    })
 }
 
 /// Adds the commands whose words begin with `prefix`.
@@ -171,6 +199,9 @@ pub(super) fn run(mut matches: &ArgMatches) -> Result<(), CliError> {
     }
     if let Some(action) = ACTIONS.iter().find(|action| action.name == words.join(" ")) {
         return actions::run(action, matches);
+    }
+    if REPORT_IN_SENTENCES.contains(&words.join(" ").as_str()) && matches.get_flag("json") {
+        output::wrap_lines_in_json();
     }
     let (run, matches) = chosen.expect("clap accepts only known commands");
     run(matches)

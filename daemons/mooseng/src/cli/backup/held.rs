@@ -3,11 +3,10 @@
 use super::{leader_client, read_info};
 use crate::cli::client::{parse_subcommand, run_client};
 use crate::cli::failure::CliError;
-use crate::cli::output::print_line;
+use crate::cli::output::{print_line, surface};
 use clap::{ArgMatches, Args};
 use mooseng_admin::actions::host::chunk_servers::report;
 use mooseng_admin::consent::Consent;
-use mooseng_admin::context::Surface;
 use mooseng_admin::leader::Leader;
 use mooseng_core::time::WallTime;
 use mooseng_machine::calendar::utc;
@@ -40,12 +39,12 @@ pub(in crate::cli) fn release(matches: &ArgMatches) -> Result<(), CliError> {
                     "release: backup {number} is not held; see `mooseng backup ls`, or write ./{number} for a file"
                 )));
             };
-            consent.ask(Surface::Text, &warning_of(backup.time)).await?;
+            consent.ask(surface(), &warning_of(backup.time)).await?;
             client.release_at(number).await?;
         } else {
             consent
                 .ask(
-                    Surface::Text,
+                    surface(),
                     &info.as_ref().map_or(WARNING_OF_ALL.to_owned(), |info| warning_of(info.time)),
                 )
                 .await?;

@@ -5,10 +5,9 @@ use super::{problem, run_copier};
 use crate::cli::client;
 use crate::cli::client::run_client;
 use crate::cli::failure::CliError;
-use crate::cli::output::{count, escaped, print_line};
+use crate::cli::output::{count, escaped, print_line, surface};
 use clap::{ArgMatches, Args};
 use mooseng_admin::consent::Consent;
-use mooseng_admin::context::Surface;
 use mooseng_admin::leader::Leader;
 use mooseng_admin::path::NsPath;
 use mooseng_core::history::name_at;
@@ -58,7 +57,7 @@ impl RollbackOptions {
                 "This undoes all changes in {shown} since `{}`. Stop the programs that use it.",
                 self.name
             );
-            self.consent.ask(Surface::Text, &effect).await?;
+            self.consent.ask(surface(), &effect).await?;
             mooseng_fuse::sync_mount(&mount.point).map_err(|error| problem(&mount.point, error))?;
             let text =
                 String::from_utf8_lossy(&name_at(b"before-rollback", env.clock().wall())).replace('@', "-");

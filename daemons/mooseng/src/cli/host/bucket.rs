@@ -3,7 +3,7 @@
 use crate::cli::client::{parse_subcommand, run_client};
 use crate::cli::failure::CliError;
 use crate::cli::host::{BucketFile, HostFiles, disk_files, failure_at, give_to_chunk_server, sync_ancestors};
-use crate::cli::output::{escaped, print_line};
+use crate::cli::output::{escaped, print_line, surface};
 use crate::cli::process::create_dir;
 use crate::credentials::write_secret;
 use crate::s3::{S3Access, S3Bucket, S3Secret};
@@ -11,7 +11,7 @@ use clap::{ArgMatches, Args, ValueHint};
 
 use mooseng_admin::actions::host::hosts::leader_health;
 use mooseng_admin::consent::Consent;
-use mooseng_admin::context::{ClientSettings, Surface};
+use mooseng_admin::context::ClientSettings;
 use mooseng_admin::disks::label_names;
 use mooseng_admin::leader::Leader;
 use mooseng_admin::words::human_size;
@@ -249,13 +249,13 @@ async fn claim(
             human_size(other.bytes),
             options.url
         );
-        options.bucket.consent.ask(Surface::Text, &effect).await?;
+        options.bucket.consent.ask(surface(), &effect).await?;
     }
     let status = target.status().await?;
     if found.is_some() && known.is_empty() && status.generation > 0 {
         let effect = "This cluster was restored. It will DELETE the objects that it does not need, also if the \
                       original cluster still runs. For a trial, use a copy of the bucket.";
-        options.bucket.consent.ask(Surface::Text, effect).await?;
+        options.bucket.consent.ask(surface(), effect).await?;
     }
     options.bucket.consent.announce(&format!("This host would serve {} as {label}.", options.url))?;
     let drawn =
@@ -283,7 +283,7 @@ pub(in crate::cli) fn remove(matches: &ArgMatches) -> Result<(), CliError> {
                 let size = human_size(bucket.bytes);
                 let effect =
                     format!("No other host serves {label}. Reads of its {size} will wait until one does.");
-                options.consent.ask(Surface::Text, &effect).await?;
+                options.consent.ask(surface(), &effect).await?;
             }
         }
         options.consent.announce(&format!("This host would stop serving {label}."))?;

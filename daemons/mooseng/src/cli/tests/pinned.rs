@@ -134,6 +134,7 @@ equals `GET /api/v1/snapshot/ls?path=/home`. A change is a POST, with the parame
 - In a path, `\\xNN` stands for a backslash, and for a byte that is not printable UTF-8.
 - A change that cannot be undone needs `\"yes\": true`. With `\"dry_run\": true`, it returns only its `effect`.
 - For a stream, a command prints one object on each line. The route returns the first 2,000 as `items`, with `complete`.
+- A command that reports its progress, such as `host join`, prints each sentence as the `message` of such an object.
 - IDs of 64 bits are strings. Later releases only add keys.
 - An operator may use every route.
 
