@@ -72,7 +72,7 @@ impl State {
             }
         }
         let Some((id, old)) = self.classes.records.iter().find(|(_, old)| old.name == new.name) else {
-            let next = self.classes.records.iter().last().map_or(1, |(last, _)| last.get() + 1);
+            let next = self.classes.records.iter().next_back().map_or(1, |(last, _)| last.get() + 1);
             return ClassId::new(next)
                 .ok_or_else(|| format!("name: all {CLASSES_MAX} classes are taken; redefine one of them"));
         };

@@ -8,12 +8,13 @@ use std::iter::Map;
 use std::slice::Iter;
 use std::sync::Arc;
 
+type SharedPairs<K, R> = Arc<Vec<(K, R)>>;
 type Pairs<'a, K, R> = Map<Iter<'a, (K, R)>, fn(&(K, R)) -> (&K, &R)>;
 
 #[derive(Clone)]
 pub struct SmallTable<R: StateRecord> {
     /// `None` until the first insertion.
-    pairs: Option<Arc<Vec<(R::Key, R)>>>,
+    pairs: Option<SharedPairs<R::Key, R>>,
     summary: Summary,
 }
 

@@ -166,14 +166,7 @@ impl State {
                     }
                 });
                 let Some(count) = changed.map(|record| i32::from(record.links)) else { return false };
-                if links < 0 && count == 0 {
-                    self.namespace.add_orphan(inode);
-                } else if links > 0 && count == links {
-                    probe!("an unnamed file is linked");
-                    self.forget_orphan(inode);
-                } else if links < 0 {
-                    probe!("one of several hard links is removed");
-                }
+                self.on_relinked(inode, links, count);
             }
             Edit::CreateInode { inode, acls } => {
                 return self.namespace.adopt(&inode, &acls, &[]);
@@ -208,5 +201,17 @@ impl State {
             Edit::DeleteDirectory(inode) => self.remove_inode(inode),
         }
         true
+    }
+
+    /// The inode has gained `links`, which may be negative, and now has `count`.
+    fn on_relinked(&mut self, inode: InodeId, links: i32, count: i32) {
+        if links < 0 && count == 0 {
+            self.namespace.add_orphan(inode);
+        } else if links > 0 && count == links {
+            probe!("an unnamed file is linked");
+            self.forget_orphan(inode);
+        } else if links < 0 {
+            probe!("one of several hard links is removed");
+        }
     }
 }

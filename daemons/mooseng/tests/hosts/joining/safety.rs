@@ -8,7 +8,6 @@ use crate::support::wait_for;
 use serde_json::{Value, json};
 use std::fs;
 use std::io::Write;
-use std::process::Output;
 use std::process::{Command, Output, Stdio};
 
 fn words(line: &str) -> Vec<&str> {
