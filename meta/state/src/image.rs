@@ -109,6 +109,18 @@ impl TableVisitor for BTreeMap<u8, TableWriter> {
     }
 }
 
+/// For the number of each table, whether the state's image has a record of it.
+pub fn tables_in_use(state: &State) -> BTreeMap<u8, bool> {
+    let mut writers = BTreeMap::<u8, TableWriter>::new();
+    State::visit_tables(&mut writers);
+    let has_record = |mut writer: TableWriter| {
+        let mut out = Vec::new();
+        writer(state, &mut out, 0);
+        !out.is_empty()
+    };
+    writers.into_iter().map(|(number, writer)| (number, has_record(writer))).collect()
+}
+
 /// Writes the staged records with their derived values, which cannot be rebuilt from a part of a slot.
 fn staged_writer(staged: &SlotRecords) -> TableWriter {
     let mut edits = staged.edits_since(&SlotRecords::default()).peekable();

@@ -6,6 +6,7 @@ mod costs;
 mod counter;
 mod determinism;
 mod exhaustive;
+mod golden;
 mod group;
 mod group_stories;
 mod layout;

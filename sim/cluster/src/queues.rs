@@ -61,6 +61,7 @@ impl RunRecord {
         {
             self.check_queues(|oracles, _| oracles.on_late_change(op, terms, outcome, before));
         }
+        crate::run::show_state(after);
         if let Some(before) = before {
             lock(&self.queues).on_transition(kind, before, after);
         }

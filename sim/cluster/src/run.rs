@@ -5,11 +5,13 @@ use crate::timeline::Timeline;
 use crate::trace::Line;
 use mooseng_core::time::Instant;
 use mooseng_core::{limit, plant};
+use mooseng_meta_state::State;
 use mooseng_sim_machine::OperationCounts;
 use mooseng_sim_oracle::Violation;
 use mooseng_sim_oracle::history::History;
 use mooseng_sim_plan::{NodeName, Plan};
 use serde::Serialize;
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -166,6 +168,21 @@ impl Report {
 /// Runs a cluster under each of its schedules until one fails. A panic is a failure of the oracle `panic`.
 pub fn run(plan: &Plan, options: &RunOptions) -> Report {
     under_each_schedule(plan, |schedule| run_schedule(plan, schedule, options))
+}
+
+type StateWatcher = Box<dyn FnMut(&State)>;
+
+thread_local! {
+    static STATE_WATCHER: RefCell<Option<StateWatcher>> = const { RefCell::new(None) };
+}
+
+/// In each later run on this thread, `watcher` sees the state of a group after each of its commands.
+pub fn watch_states(watcher: impl FnMut(&State) + 'static) {
+    STATE_WATCHER.set(Some(Box::new(watcher)));
+}
+
+pub(crate) fn show_state(state: &State) {
+    STATE_WATCHER.with_borrow_mut(|watcher| watcher.iter_mut().for_each(|watcher| watcher(state)));
 }
 
 /// Calls `run_one` for each schedule until one fails, with the plan's planted bugs and small limits.
