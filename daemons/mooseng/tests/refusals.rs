@@ -306,7 +306,7 @@ fn each_role_reads_its_config_section() {
     let file = directory.path().join("mooseng.toml");
     let text = "[meta]\ndata = \"m\"\nserver = 1\nlisten = \"a:1\"\nlost-after = \"1s\"\n\n\
                 [chunk]\ndata = \"c\"\nserver = 101\nlisten = \"a:2\"\nmetadata = [\"a:1\", \"b:1\"]\nscrub-rate = 0\n\n\
-                [mount]\nmeta = [\"a:1\"]\ntimeo = \"10ms\"\n";
+                [mount]\nmetadata = [\"a:1\"]\ntimeo = \"10ms\"\n";
     std::fs::write(&file, text).expect("the file is written");
     let path = file.to_str().expect("UTF-8");
     let lost = format!("mooseng: lost-after: \"1s\" (in {path}) is too small; use 3s or more");

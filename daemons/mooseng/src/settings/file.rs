@@ -54,18 +54,15 @@ impl ConfigFile {
                 return invalid(format!("`{name}` is a section"), &format!("write [{name}]"));
             };
             for (key, value) in entries {
-                let Some(definition) = section.keys.iter().find(|known| known.name == key) else {
+                if !section.keys.iter().any(|known| known.name == key) {
                     let known = section.keys.iter().map(|key| key.name).collect::<Vec<_>>().join(", ");
                     return invalid(format!("[{name}] has no key `{key}`"), &format!("use one of: {known}"));
-                };
+                }
                 let Some(text) = text_of(&value) else {
                     let problem = format!("`{key}` in [{name}] is {}", kind_of(&value));
                     return invalid(problem, "use a string, an integer, true or false, or a list of strings");
                 };
-                if values.insert((name.clone(), definition.name.to_owned()), text).is_some() {
-                    let problem = format!("`{}` in [{name}] is set twice, once as `{key}`", definition.name);
-                    return invalid(problem, "keep one of the two");
-                }
+                values.insert((name.clone(), key), text);
             }
         }
         Ok(Self { path, values })

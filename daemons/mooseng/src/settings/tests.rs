@@ -80,7 +80,6 @@ fn a_bad_file_is_refused_in_one_line() {
         ("meta = 1\n", "F: `meta` is a section; write [meta]"),
         ("[meta]\nlisten = 1.5\n", "F: `listen` in [meta] is a float; use a string"),
         ("[meta]\nlisten = [1]\n", "F: `listen` in [meta] is a list with non-string items; use"),
-        ("[meta]\npeers = \"a:1\"\nmembers = \"a:1\"\n", "F: `peers` in [meta] is set twice, once as `"),
         ("[meta]\n\nlisten = = 2\n", "F: line 3: "),
     ] {
         let error = ConfigFile::parse("F".to_owned(), text, &[&SECTION, &OTHER]).unwrap_err().to_string();

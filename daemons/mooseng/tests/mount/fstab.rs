@@ -26,7 +26,7 @@ fn mount_and_umount_work_as_for_any_file_system() {
     let host = MountNamespace::create();
     host.shell(&format!(
         "mkdir all anna reader later other; printf '{FSTAB}' > /etc/fstab
-         printf '[mount]\nmeta = \"{}\"\nstate = \"/run/state\"\n' > /etc/mooseng/host.toml",
+         printf '[mount]\nmetadata = \"{}\"\nstate = \"/run/state\"\n' > /etc/mooseng/host.toml",
         cluster.addresses()
     ));
     each_line_is_mounted_once(&host);

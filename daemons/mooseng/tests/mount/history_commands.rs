@@ -24,7 +24,7 @@ fn ok(mounted: &Mounted, line: &str) -> String {
 #[track_caller]
 fn column(mounted: &Mounted, line: &str, field: &str) -> Value {
     let reply: Value = serde_json::from_str(&ok(mounted, &format!("{line} --json"))).expect("JSON");
-    let rows = &reply[if line.starts_with("trash") { "entries" } else { "snapshots" }];
+    let rows = ["entries", "snapshots", "schedules"].iter().find_map(|key| reply.get(key)).expect("rows");
     rows.as_array().expect("a list").iter().map(|row| row[field].clone()).collect()
 }
 

@@ -47,7 +47,7 @@ fn words(line: &str) -> Vec<String> {
         letter == ' ' && !is_quoted
     });
     let is_vague = |word: &str| {
-        word.starts_with(['[', '$']) || word.contains('…') || word.contains("...") || word.contains('\\')
+        word.starts_with(['[', '$', '(']) || word.contains('…') || word.contains("...") || word.contains('\\')
     };
     words.filter(|word| !word.is_empty()).take_while(|word| !is_vague(word)).map(str::to_owned).collect()
 }
