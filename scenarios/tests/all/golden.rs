@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use mooseng_meta_state::image::{image, restore, tables_in_use};
 use mooseng_meta_state::{State, check};
+use mooseng_scenarios::draw;
 use mooseng_sim_cluster::run::{RunOptions, run, watch_states};
-use mooseng_sim_plan::Plan;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +12,9 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 const IMAGE_BYTES_MAX: usize = 64 << 10;
-const SEEDS_MAX: u64 = 3_000;
+const SEEDS_MAX: u64 = 100;
+const SCENARIOS: &str =
+    "combined drains group-backup history hosts layout metalogger regions slots tiers write-behind";
 
 fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("golden")
@@ -70,7 +72,9 @@ fn add_golden_images() {
         }
     });
     for seed in (0..SEEDS_MAX).take_while(|_| !missing.borrow().is_empty()) {
-        run(&Plan::swarm(seed), &RunOptions::default());
+        for scenario in SCENARIOS.split(' ') {
+            run(&draw(scenario, seed), &RunOptions::default());
+        }
     }
     assert_eq!(missing.take(), BTreeSet::new(), "no seed fills these tables");
 }
