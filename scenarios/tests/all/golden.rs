@@ -1,4 +1,4 @@
-//! Images that earlier builds wrote in simulated clusters. Together they have records of every table.
+//! Images that earlier builds wrote in simulated clusters and unit tests. Together they have records of every table.
 
 use bytes::Bytes;
 use mooseng_meta_state::image::{image, restore, tables_in_use};
@@ -76,5 +76,5 @@ fn add_golden_images() {
             run(&draw(scenario, seed), &RunOptions::default());
         }
     }
-    assert_eq!(missing.take(), BTreeSet::new(), "no seed fills these tables");
+    assert_eq!(missing.take(), BTreeSet::new(), "no seed fills these tables; save the image of a unit test");
 }
