@@ -174,11 +174,14 @@ impl Quotas {
         if self.unpropagated.len() <= count {
             return self.recount(hierarchy);
         }
-        for directory in Vec::from_iter(self.unpropagated.iter().take(count).map(|(at, _)| *at)) {
+        let chosen = Vec::from_iter(self.unpropagated.iter().take(count).map(|(at, amount)| (*at, amount.0)));
+        let parents = BTreeMap::from_iter(chosen.iter().map(|(at, _)| (*at, self.parent_of(hierarchy, *at))));
+        let chosen_parent = |at| parents[&at].filter(|parent| parents.contains_key(parent));
+        // Children come first, so that nested directories leave one amount, and the next commands have nothing to move.
+        for (directory, _) in with_ancestors(&chosen, chosen_parent) {
             let Some(Unpropagated(amount)) = self.unpropagated.remove(&directory) else { continue };
-            let parent = self.parent_of(hierarchy, directory);
             self.add_propagated(hierarchy, directory, amount);
-            if let Some(parent) = parent {
+            if let Some(parent) = parents[&directory] {
                 self.add_unpropagated(hierarchy, parent, amount);
             }
         }

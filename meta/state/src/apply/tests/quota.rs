@@ -52,6 +52,16 @@ fn steps(shard: &mut Shard, op: Op) -> usize {
 }
 
 #[test]
+fn a_nested_directory_costs_few_steps_at_any_depth() {
+    let (mut shard, _) = Shard::with_file();
+    let before = STEPS.get();
+    (0..5_000).fold(InodeId::ROOT, |parent, _| add_directory(&mut shard, parent, 0));
+    let steps = STEPS.get() - before;
+    assert!(steps < 5 * 5_000, "{steps}");
+    assert_eq!(shard.state.totals(InodeId::ROOT).directories, 5_000);
+}
+
+#[test]
 fn changes_far_below_a_quota_do_not_walk_up_to_it() {
     let (mut shard, inode) = Shard::with_file();
     let bottom = (0..400).fold(InodeId::ROOT, |parent, _| add_directory(&mut shard, parent, 0));
