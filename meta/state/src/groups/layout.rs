@@ -1,7 +1,7 @@
 //! The root group's table of groups. The groups that the cluster began with need no record. No number is reused.
 
-use crate::store::record::{Reader, Sink, StateRecord};
-use crate::{Field, Layout, Removal, Scalars, State, StateConfig, fields};
+use crate::store::field::keyed_records;
+use crate::{Layout, Removal, Scalars, State, StateConfig, fields};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::Refusal;
@@ -67,27 +67,16 @@ pub struct Placement {
 
 fields!(struct Placement { servers, pinned });
 
-/// Declares tables with one record for each group other than the root.
-macro_rules! by_group {
-    ($($record:ty = $table:literal),*) => {$(
-        impl StateRecord for $record {
-            type Key = GroupId;
-            const TABLE: u8 = $table;
-
-            fn put<S: Sink>(&self, group: &GroupId, sink: &mut S) {
-                group.write(sink);
-                self.write(sink);
-            }
-
-            fn take(reader: &mut Reader<'_>) -> Result<(GroupId, Self), &'static str> {
-                let group = Some(GroupId::read(reader)?).filter(|group| (2..=GROUPS_MAX).contains(&group.0));
-                Ok((group.ok_or("number of the group")?, Self::read(reader)?))
-            }
-        }
-    )*};
+keyed_records! {
+    140 => AddedGroup: GroupId where |group, _| may_be_added(*group),
+    141 => PlacedLeader: GroupId where |group, _| may_be_added(*group),
+    142 => Placement: GroupId where |group, _| may_be_added(*group),
+    188 => Removal: GroupId where |group, _| may_be_added(*group),
 }
 
-by_group!(AddedGroup = 140, PlacedLeader = 141, Placement = 142, Removal = 188);
+fn may_be_added(group: GroupId) -> bool {
+    (2..=GROUPS_MAX).contains(&group.0)
+}
 
 impl Layout {
     pub fn placement(&self, group: GroupId) -> Option<&Placement> {
