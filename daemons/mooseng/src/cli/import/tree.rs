@@ -2,6 +2,7 @@
 
 use super::{counter, problem};
 use crate::cli::failure::CliError;
+use crate::cli::ns::mounted::read_path;
 use mooseng_admin::path::NsPath;
 use mooseng_core::namespace::Name;
 use rustix::fd::OwnedFd;
@@ -29,12 +30,12 @@ impl Trees {
     pub(super) fn new(source: &Path, target: &Path, named: &NsPath) -> Result<Self, CliError> {
         let source = fs::canonicalize(source).map_err(|error| problem(source, error))?;
         let real = real_path(target).ok();
-        let is_named = |path: &Path| NsPath::from_argument(path).is_ok_and(|it| it.names() == named.names());
+        let is_named = |path: &Path| read_path(path).is_ok_and(|it| it.names() == named.names());
         let (Some(mount), Some(target)) = (named.mount(), real.filter(|path| is_named(path))) else {
             let remedy = "name a path below a mount point, without symbolic links, whose parent exists";
             return Err(problem(target, format!("is no directory in a mount of MooseNG; {remedy}")));
         };
-        let overlaps_in_cluster = NsPath::from_argument(&source).is_ok_and(|other| {
+        let overlaps_in_cluster = read_path(&source).is_ok_and(|other| {
             other.mount().is_some_and(|other| other.origin.authorities == mount.origin.authorities)
                 && (other.names().starts_with(named.names()) || named.names().starts_with(other.names()))
         });
