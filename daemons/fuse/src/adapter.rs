@@ -59,12 +59,6 @@ const NEGATIVE_ENTRY: FileAttr = FileAttr {
     flags: 0,
 };
 
-/// The kernel lists an entry with an impossible size, but forgets it at once. Node 0 would do that too, but fuser also
-/// sends it as the inode number, and programs skip such entries.
-pub(super) fn uncached_entry(number: INodeNo, kind: FileKind) -> FileAttr {
-    FileAttr { ino: number, kind: file_type(kind), size: u64::MAX, ..NEGATIVE_ENTRY }
-}
-
 pub(super) type MountRef = Arc<Subtree>;
 
 pub(super) struct Adapter {
@@ -422,28 +416,24 @@ impl Replier {
         for (entry, attr) in entries {
             let (inode, name) =
                 (self.mount.numbers().listed(directory, entry), OsStr::from_bytes(&entry.name));
-            let entry_key = self.mount.entry_key(directory, name);
-            let (ttl, attributes) = match attr {
-                Some(attr) => {
-                    let ttls = self.ttls(&mut guard, &entry_key, attr);
-                    match &entry_key {
-                        Ok(entry) if attr.kind != FileKind::Directory => {
-                            self.paths.record_listed(entry.clone(), attr.inode, || self.mount.open_inodes());
-                        }
-                        _ => self.record_path(&entry_key, attr),
-                    }
-                    (ttls.0.min(ttls.1), self.attributes(attr))
+            let Some(attr) = attr else {
+                if reply.add_without_attr(inode, entry.offset, file_type(entry.kind), name) {
+                    break;
                 }
-                None => (NO_CACHE, uncached_entry(inode, entry.kind)),
+                continue;
             };
-            if reply.add(inode, entry.offset, name, &ttl, &attributes, GENERATION) {
+            let entry_key = self.mount.entry_key(directory, name);
+            let ttls = self.ttls(&mut guard, &entry_key, attr);
+            match &entry_key {
+                Ok(entry) if attr.kind != FileKind::Directory => {
+                    self.paths.record_listed(entry.clone(), attr.inode, || self.mount.open_inodes());
+                }
+                _ => self.record_path(&entry_key, attr),
+            }
+            if reply.add(entry.offset, name, &ttls.0.min(ttls.1), &self.attributes(attr), GENERATION) {
                 break;
             }
-            if let Some(attr) = attr {
-                self.mount.known().looked_up(attr, entry_key.as_ref().ok());
-            } else if !entry.is_dot() {
-                self.mount.known().expect_forget(entry.inode);
-            }
+            self.mount.known().looked_up(attr, entry_key.as_ref().ok());
         }
         reply.ok();
     }

@@ -1,6 +1,6 @@
 //! Conversions between FUSE types and MooseNG types.
 
-use fuser::{FileAttr, FileType, INodeNo, RenameFlags, TimeOrNow};
+use fuser::{FallocateFlags, FileAttr, FileType, INodeNo, Mode, RenameFlags, TimeOrNow, Whence, XattrFlags};
 use mooseng_client::mount::{AccessMode, Reserve, Seek};
 use mooseng_core::namespace::{Attr, FileKind, InodeFlags, NewTime, RenameMode, XattrMode};
 use mooseng_core::time::WallTime;
@@ -42,6 +42,18 @@ pub(super) fn file_type(kind: FileKind) -> FileType {
     }
 }
 
+pub(super) fn file_kind(kind: FileType) -> FileKind {
+    match kind {
+        FileType::RegularFile => FileKind::Regular,
+        FileType::Directory => FileKind::Directory,
+        FileType::Symlink => FileKind::Symlink,
+        FileType::NamedPipe => FileKind::Fifo,
+        FileType::Socket => FileKind::Socket,
+        FileType::CharDevice => FileKind::CharDevice,
+        FileType::BlockDevice => FileKind::BlockDevice,
+    }
+}
+
 /// Decodes the file type bits of a mode.
 pub(super) fn kind_of(mode: u32) -> Option<FileKind> {
     match mode & 0o170_000 {
@@ -62,9 +74,9 @@ pub(super) fn permissions(mode: u32) -> u16 {
 }
 
 /// The mode of a new inode under a umask, and the bits that the umask removed from it.
-pub(super) fn apply_umask(mode: u32, umask: u32) -> (u16, u16) {
-    let umasked = mode & umask & 0o777;
-    (permissions(mode & !umasked), permissions(umasked))
+pub(super) fn apply_umask(mode: Mode, umask: Mode) -> (u16, u16) {
+    let umasked = mode.bits() & umask.bits() & 0o777;
+    (mode.bits() & !umasked, umasked)
 }
 
 pub(super) fn open_mode(flags: i32) -> AccessMode {
@@ -87,17 +99,14 @@ pub(super) fn open_mode(flags: i32) -> AccessMode {
 }
 
 /// Decodes a fallocate(2) mode; `None` if unsupported.
-pub(super) fn reserve(mode: i32) -> Option<Reserve> {
-    const KEEP_SIZE: i32 = 1;
-    const PUNCH_HOLE: i32 = 2;
-    const ZERO_RANGE: i32 = 16;
-    const PUNCH: i32 = PUNCH_HOLE | KEEP_SIZE;
-    const ZERO_KEEP: i32 = ZERO_RANGE | KEEP_SIZE;
-    match mode {
-        0 => Some(Reserve::Grow),
-        KEEP_SIZE => Some(Reserve::Keep),
-        PUNCH | ZERO_KEEP => Some(Reserve::Punch),
-        ZERO_RANGE => Some(Reserve::Zero),
+pub(super) fn reserve(mode: FallocateFlags) -> Option<Reserve> {
+    let keeps_size = mode.contains(FallocateFlags::FALLOC_FL_KEEP_SIZE);
+    match mode.difference(FallocateFlags::FALLOC_FL_KEEP_SIZE) {
+        rest if rest.is_empty() => Some(if keeps_size { Reserve::Keep } else { Reserve::Grow }),
+        FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_ZERO_RANGE if keeps_size => {
+            Some(Reserve::Punch)
+        }
+        FallocateFlags::FALLOC_FL_ZERO_RANGE => Some(Reserve::Zero),
         _ => None,
     }
 }
@@ -115,14 +124,11 @@ pub(super) fn rename_mode(flags: RenameFlags) -> Option<RenameMode> {
 }
 
 /// Decodes setxattr(2) flags. Setting both is invalid.
-pub(super) fn xattr_mode(flags: i32) -> Option<XattrMode> {
-    const CREATE: i32 = 1;
-    const REPLACE: i32 = 2;
+pub(super) fn xattr_mode(flags: XattrFlags) -> Option<XattrMode> {
     match flags {
-        0 => Some(XattrMode::Set),
-        CREATE => Some(XattrMode::Create),
-        REPLACE => Some(XattrMode::Replace),
-        _ => None,
+        XattrFlags::XATTR_CREATE => Some(XattrMode::Create),
+        XattrFlags::XATTR_REPLACE => Some(XattrMode::Replace),
+        _ => flags.is_empty().then_some(XattrMode::Set),
     }
 }
 
@@ -169,14 +175,10 @@ impl FlagsArgument {
     }
 }
 
-/// Decodes SEEK_DATA and SEEK_HOLE. The kernel handles other seeks itself.
-pub(super) fn seek(whence: i32) -> Option<Seek> {
-    const DATA: i32 = 3;
-    const HOLE: i32 = 4;
+pub(super) fn seek(whence: Whence) -> Seek {
     match whence {
-        DATA => Some(Seek::Data),
-        HOLE => Some(Seek::Hole),
-        _ => None,
+        Whence::Data => Seek::Data,
+        Whence::Hole => Seek::Hole,
     }
 }
 

@@ -3,8 +3,7 @@
 use super::adapter::{Adapter, MountRef, reply_empty};
 use super::contents::{FileIo, IoRoute};
 use super::convert::{
-    FlagsArgument, apply_umask, file_type, kind_of, new_time, open_mode, permissions, rename_mode, reserve,
-    seek,
+    FlagsArgument, apply_umask, file_kind, file_type, new_time, open_mode, rename_mode, reserve, seek,
 };
 use super::errno::errno;
 use super::locks::{END, LockRequest};
@@ -16,10 +15,11 @@ use crate::views::Listing;
 use crate::{holes, kernel_checks_permissions};
 use bytes::Bytes;
 use fuser::{
-    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo,
-    InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
-    ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
+    AccessFlags, CopyFileRangeFlags, Errno, FallocateFlags, FileHandle, FileType, Filesystem, FopenFlags,
+    INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags,
+    ReplyAttr, ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
+    ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
+    RequestId, SecurityContext, SetAttr, Whence, WriteFlags, XattrFlags,
 };
 use mooseng_client::mount::{FsError, HandleId, NewFile, NewOwner, ViewFile, WriteMode};
 use mooseng_core::namespace::{self, Access, AttrChange, Caller, LockKind, Op, Refusal, Target};
@@ -30,14 +30,11 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 /// Capabilities requested from the kernel: parallel lookups in a directory, cached symlinks (they never
 /// change), clearing of set-id bits by the file system, adaptive READDIRPLUS, file locks (so that they hold
 /// across mounts), lookups of `.` and `..` (so that file handles outlive the kernel's cache), and ACLs.
-const CAPABILITIES: [InitFlags; 10] = [
-    // Direct I/O from libaio and io_uring runs in parallel.
-    InitFlags::FUSE_ASYNC_DIO,
+const CAPABILITIES: [InitFlags; 9] = [
     InitFlags::FUSE_PARALLEL_DIROPS,
     InitFlags::FUSE_CACHE_SYMLINKS,
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
@@ -57,7 +54,7 @@ const BACKGROUND_MAX: u16 = u16::MAX;
 /// Directory entries fetched per request: more than fit the kernel's buffer.
 const READDIR_ENTRIES_MAX: usize = 1_000;
 const READDIRPLUS_ENTRIES_MAX: usize = 256;
-/// Max bytes per copy_file_range request. The reply's length field has 32 bits.
+/// Max bytes per copy_file_range request. With older kernels, the reply's length field has 32 bits.
 const COPY_BYTES_MAX: u64 = 1 << 30;
 const O_EXCL: i32 = 0o200;
 const O_APPEND: i32 = 0o2000;
@@ -108,29 +105,19 @@ impl Filesystem for Adapter {
         &self,
         request: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let _span = self.trace("setattr", ino);
         let change = AttrChange {
-            mode: mode.map(permissions),
-            uid,
-            gid,
-            size,
-            atime: atime.map(new_time),
-            mtime: mtime.map(new_time),
+            mode: changes.mode.map(|mode| mode.bits()),
+            uid: changes.uid,
+            gid: changes.gid,
+            size: changes.size,
+            atime: changes.atime.map(new_time),
+            mtime: changes.mtime.map(new_time),
             by_handle: false,
         };
         self.set_attributes(request, ino, fh, change, kill_suid_gid, reply);
@@ -154,17 +141,19 @@ impl Filesystem for Adapter {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         rdev: u32,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let _span = self.trace("mknod", parent);
         let work = move |mount: MountRef, caller: Caller, (parent, name)| async move {
-            let kind = kind_of(mode).ok_or(FsError::Refused(Refusal::Invalid))?;
+            let kind = file_kind(kind);
             let (mode, umasked) = apply_umask(mode, umask);
-            let Owner { uid, gid } = owner;
+            let Owner { uid, gid, .. } = owner;
             mount
                 .change_inode(&caller, &Op::Mknod { parent, name, kind, mode, umasked, rdev, uid, gid })
                 .await
@@ -177,15 +166,16 @@ impl Filesystem for Adapter {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let _span = self.trace("mkdir", parent);
         let work = move |mount: MountRef, caller: Caller, (parent, name)| async move {
             let (mode, umasked) = apply_umask(mode, umask);
-            let Owner { uid, gid } = owner;
+            let Owner { uid, gid, .. } = owner;
             mount.change_inode(&caller, &Op::Mkdir { parent, name, mode, umasked, uid, gid }).await
         };
         self.serve_entry(request, Checked::Use(parent), self.mount.entry_key(parent, name), work, reply);
@@ -214,12 +204,13 @@ impl Filesystem for Adapter {
         link_name: &OsStr,
         target: &Path,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let _span = self.trace("symlink", parent);
         let target = Target::new(Bytes::copy_from_slice(target.as_os_str().as_bytes()));
         let work = move |mount: MountRef, caller: Caller, (parent, name)| {
-            let Owner { uid, gid } = owner;
+            let Owner { uid, gid, .. } = owner;
             let op = target.clone().map(|target| Op::Symlink { parent, name, target, uid, gid });
             async move { mount.change_inode(&caller, &op?).await }
         };
@@ -267,8 +258,9 @@ impl Filesystem for Adapter {
         ino: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         _position: u32,
+        _kill_sgid: bool,
         reply: ReplyEmpty,
     ) {
         let _span = self.trace("setxattr", ino);
@@ -359,17 +351,18 @@ impl Filesystem for Adapter {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
         _kill_suid_gid: bool,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let _span = self.trace("create", parent);
         let entry_key = self.mount.entry_key(parent, name);
         let (replier, key) = (self.replier(), entry_key.clone());
-        let may_exist = flags & O_EXCL == 0;
+        let may_exist = flags.0 & O_EXCL == 0;
         let work = move |mount: MountRef, caller: Caller, (parent, name)| async move {
             let (permissions, umasked) = apply_umask(mode, umask);
             // The kernel has checked only the directory, so a privilege must not open a file that another mount has
@@ -378,13 +371,14 @@ impl Filesystem for Adapter {
             let tenant = mount.tenant(owner.uid, parent);
             let owner = Some(NewOwner { uid: owner.uid, gid: owner.gid });
             let file = NewFile { parent, name, permissions, umasked, exclusive, owner };
-            match mount.open_for(tenant, mount.create(&caller, file, open_mode(flags)), |made| made.1).await {
+            match mount.open_for(tenant, mount.create(&caller, file, open_mode(flags.0)), |made| made.1).await
+            {
                 Err(FsError::Refused(Refusal::Exists)) if may_exist => Err(Refusal::Stale.into()),
                 created => created,
             }
         };
         self.serve_checked(request, Checked::Use(parent), entry_key, work, move |result| {
-            replier.created(reply, Some(&key), flags, result)
+            replier.created(reply, Some(&key), flags.0, result)
         });
     }
 
@@ -392,24 +386,25 @@ impl Filesystem for Adapter {
         &self,
         request: &Request,
         parent: INodeNo,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
         _kill_suid_gid: bool,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let _span = self.trace("tmpfile", parent);
         let (mode, umasked) = apply_umask(mode, umask);
-        let Owner { uid, gid } = owner;
+        let Owner { uid, gid, .. } = owner;
         let work = move |mount: MountRef, caller, parent| async move {
             let op = Op::CreateUnnamed { parent, mode, umasked, uid, gid };
-            let create = mount.create_unnamed(&caller, &op, open_mode(flags));
+            let create = mount.create_unnamed(&caller, &op, open_mode(flags.0));
             mount.open_for(mount.tenant(uid, parent), create, |made| made.1).await
         };
         let replier = self.replier();
         self.serve_checked(request, Checked::Use(parent), self.mount.inode(parent), work, move |result| {
-            replier.created(reply, None, flags, result)
+            replier.created(reply, None, flags.0, result)
         });
     }
 
@@ -538,13 +533,12 @@ impl Filesystem for Adapter {
         lock_owner: LockOwner,
         start: u64,
         end: u64,
-        typ: i32,
-        pid: u32,
+        lock_type: LockType,
         reply: ReplyLock,
     ) {
         let _span = self.trace("getlk", ino);
         let owner = namespace::LockOwner { kind: LockKind::Fcntl, number: lock_owner.0 };
-        let lock = LockRequest { inode: ino, handle: HandleId(fh.0), owner, start, end, typ, pid };
+        let lock = LockRequest { inode: ino, handle: HandleId(fh.0), owner, start, end, lock_type, pid: 0 };
         self.get_lock(request, lock, reply);
     }
 
@@ -556,7 +550,7 @@ impl Filesystem for Adapter {
         lock_owner: LockOwner,
         start: u64,
         end: u64,
-        typ: i32,
+        lock_type: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
@@ -564,7 +558,7 @@ impl Filesystem for Adapter {
         // Waiting for a lock is no sign of trouble.
         let _span = (!sleep).then(|| self.trace("setlk", ino));
         let owner = namespace::LockOwner { kind: LockKind::Fcntl, number: lock_owner.0 };
-        let lock = LockRequest { inode: ino, handle: HandleId(fh.0), owner, start, end, typ, pid };
+        let lock = LockRequest { inode: ino, handle: HandleId(fh.0), owner, start, end, lock_type, pid };
         self.set_lock(request, lock, sleep, reply);
     }
 
@@ -574,7 +568,7 @@ impl Filesystem for Adapter {
         ino: INodeNo,
         fh: FileHandle,
         lock_owner: LockOwner,
-        typ: i32,
+        lock_type: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
@@ -582,7 +576,8 @@ impl Filesystem for Adapter {
         // Waiting for a lock is no sign of trouble.
         let _span = (!sleep).then(|| self.trace("flock", ino));
         let owner = namespace::LockOwner { kind: LockKind::Flock, number: lock_owner.0 };
-        let lock = LockRequest { inode: ino, handle: HandleId(fh.0), owner, start: 0, end: END, typ, pid };
+        let lock =
+            LockRequest { inode: ino, handle: HandleId(fh.0), owner, start: 0, end: END, lock_type, pid };
         self.set_lock(request, lock, sleep, reply);
     }
 
@@ -593,7 +588,7 @@ impl Filesystem for Adapter {
         fh: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let _span = self.trace("fallocate", ino);
@@ -619,7 +614,7 @@ impl Filesystem for Adapter {
         offset_out: u64,
         len: u64,
         _flags: CopyFileRangeFlags,
-        reply: ReplyWrite,
+        reply: ReplyCopyFileRange,
     ) {
         let _span = self.trace("copy_file_range", ino_in);
         let (source, target) = ((HandleId(fh_in.0), offset_in), (HandleId(fh_out.0), offset_out));
@@ -634,7 +629,7 @@ impl Filesystem for Adapter {
             }
         };
         self.serve_with(request, self.view_file(ino_in, fh_in), work, |result| match result {
-            Ok(copied) => reply.written(u32::try_from(copied).unwrap_or(u32::MAX)),
+            Ok(copied) => reply.copied(copied),
             Err(error) => reply.error(error),
         });
     }
@@ -644,22 +639,21 @@ impl Filesystem for Adapter {
         request: &Request,
         ino: INodeNo,
         fh: FileHandle,
-        offset: i64,
-        whence: i32,
+        offset: u64,
+        whence: Whence,
         reply: ReplyLseek,
     ) {
         let _span = self.trace("lseek", ino);
         let work = move |mount: MountRef, _, (kernel, in_view): (Arc<Kernel>, Option<Arc<ViewFile>>)| async move {
-            let target = seek(whence).ok_or(FsError::Refused(Refusal::Invalid))?;
-            let Ok(from) = u64::try_from(offset) else { return Ok(None) };
+            let target = seek(whence);
             match in_view {
-                Some(file) => file.seek(from, target).await,
-                None => holes::find(&mount, &kernel, ino, HandleId(fh.0), from, target).await,
+                Some(file) => file.seek(offset, target).await,
+                None => holes::find(&mount, &kernel, ino, HandleId(fh.0), offset, target).await,
             }
         };
         let args = self.view_file(ino, fh).map(|in_view| (self.kernel.clone(), in_view));
         self.serve_with(request, args, work, |result| match result {
-            Ok(Some(found)) => reply.offset(i64::try_from(found).unwrap_or(i64::MAX)),
+            Ok(Some(found)) => reply.offset(found),
             Ok(None) => reply.error(Errno::ENXIO),
             Err(error) => reply.error(error),
         });

@@ -44,18 +44,11 @@ pub(super) struct KnownInodes<Hold> {
     inodes: BTreeMap<InodeId, Box<KnownInode>>,
     entries: BTreeMap<Entry, InodeId>,
     holds: BTreeMap<InodeId, Hold>,
-    /// The FORGETs that will end no reference.
-    extra_forgets: BTreeMap<InodeId, u64>,
 }
 
 impl<Hold> KnownInodes<Hold> {
     pub(super) fn new() -> Self {
-        Self {
-            inodes: BTreeMap::new(),
-            entries: BTreeMap::new(),
-            holds: BTreeMap::new(),
-            extra_forgets: BTreeMap::new(),
-        }
+        Self { inodes: BTreeMap::new(), entries: BTreeMap::new(), holds: BTreeMap::new() }
     }
 
     /// Counts a reference. Call it before the reply, which a FORGET may follow at once.
@@ -101,18 +94,8 @@ impl<Hold> KnownInodes<Hold> {
         }
     }
 
-    /// The kernel answers an entry that is listed without attributes with a FORGET.
-    pub(super) fn expect_forget(&mut self, inode: InodeId) {
-        *self.extra_forgets.entry(inode).or_default() += 1;
-    }
-
     /// Returns the hold that ends with the last reference.
     pub(super) fn forget(&mut self, inode: InodeId, lookups: u64) -> Option<Hold> {
-        let extra = self.extra_forgets.remove(&inode).unwrap_or(0);
-        if extra > lookups {
-            self.extra_forgets.insert(inode, extra - lookups);
-        }
-        let lookups = lookups.saturating_sub(extra);
         let known = self.inodes.get_mut(&inode)?;
         known.lookups = known.lookups.saturating_sub(lookups);
         if known.lookups > 0 {

@@ -4,7 +4,7 @@
 //! request that meets a conflict waits for the closes before it, and asks again.
 
 use super::adapter::{Adapter, MountRef};
-use fuser::{Errno, INodeNo, ReplyEmpty, ReplyLock, Request, RequestId};
+use fuser::{Errno, INodeNo, LockType, ReplyEmpty, ReplyLock, Request, RequestId};
 use mooseng_client::mount::{FsError, HandleId};
 use mooseng_core::namespace::{FileLock, HeldRange, LockOwner, LockRange, Refusal};
 use mooseng_core::sync::{Mutex, MutexGuard};
@@ -14,9 +14,6 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-const SHARED: i32 = 0;
-const EXCLUSIVE: i32 = 1;
-const UNLOCK: i32 = 2;
 /// The kernel's largest file offset.
 pub(super) const END: u64 = i64::MAX as u64;
 /// How long a close counts as possibly the last one, while its RELEASE has not arrived.
@@ -33,7 +30,7 @@ pub(super) struct LockRequest {
     pub(super) owner: LockOwner,
     pub(super) start: u64,
     pub(super) end: u64,
-    pub(super) typ: i32,
+    pub(super) lock_type: LockType,
     pub(super) pid: u32,
 }
 
@@ -42,11 +39,10 @@ impl LockRequest {
     fn decode(&self) -> Result<(LockRange, Option<HeldRange>), FsError> {
         let range = LockRange::new(self.start, self.end).ok_or(Refusal::Invalid)?;
         let held = |exclusive| Some(HeldRange { range, exclusive, pid: self.pid });
-        match self.typ {
-            SHARED => Ok((range, held(false))),
-            EXCLUSIVE => Ok((range, held(true))),
-            UNLOCK => Ok((range, None)),
-            _ => Err(FsError::Refused(Refusal::Invalid)),
+        match self.lock_type {
+            LockType::Read => Ok((range, held(false))),
+            LockType::Write => Ok((range, held(true))),
+            LockType::Unlock => Ok((range, None)),
         }
     }
 }
@@ -165,7 +161,7 @@ impl Adapter {
             Err(error) => reply.error(error),
         };
         // flock(2) marks even an unlock as blocking.
-        if !waits || lock.typ == UNLOCK {
+        if !waits || lock.lock_type == LockType::Unlock {
             return self.serve(request, work, respond);
         }
         let id = request.request_id();
@@ -187,10 +183,10 @@ impl Adapter {
 fn reply_conflict(reply: ReplyLock, result: Result<Option<FileLock>, Errno>) {
     match result {
         Ok(Some(FileLock { held: HeldRange { range, exclusive, pid }, .. })) => {
-            let typ = if exclusive { EXCLUSIVE } else { SHARED };
-            reply.locked(range.first().min(END), range.last().min(END), typ, pid);
+            let lock_type = if exclusive { LockType::Write } else { LockType::Read };
+            reply.locked(range.first().min(END), range.last().min(END), lock_type, pid);
         }
-        Ok(None) => reply.locked(0, END, UNLOCK, 0),
+        Ok(None) => reply.locked(0, END, LockType::Unlock, 0),
         Err(error) => reply.error(error),
     }
 }
@@ -202,23 +198,22 @@ mod tests {
 
     #[test]
     fn decodes_lock_requests() {
-        let decode = |start, end, typ| {
+        let decode = |start, end, lock_type| {
             let lock = LockRequest {
                 handle: HandleId(1),
                 inode: INodeNo(2),
                 owner: LockOwner { kind: LockKind::Fcntl, number: 2 },
                 start,
                 end,
-                typ,
+                lock_type,
                 pid: 3,
             };
             lock.decode().map(|(range, held)| (range, held.map(|held| (held.exclusive, held.pid))))
         };
         let range = |first, last| LockRange::new(first, last).unwrap();
-        assert_eq!(decode(0, END, SHARED), Ok((range(0, END), Some((false, 3)))));
-        assert_eq!(decode(5, 9, EXCLUSIVE), Ok((range(5, 9), Some((true, 3)))));
-        assert_eq!(decode(5, 5, UNLOCK), Ok((range(5, 5), None)));
-        let invalid = Err(FsError::Refused(Refusal::Invalid));
-        assert_eq!((decode(5, 4, SHARED), decode(0, 1, 3)), (invalid.clone(), invalid));
+        assert_eq!(decode(0, END, LockType::Read), Ok((range(0, END), Some((false, 3)))));
+        assert_eq!(decode(5, 9, LockType::Write), Ok((range(5, 9), Some((true, 3)))));
+        assert_eq!(decode(5, 5, LockType::Unlock), Ok((range(5, 5), None)));
+        assert_eq!(decode(5, 4, LockType::Read), Err(FsError::Refused(Refusal::Invalid)));
     }
 }

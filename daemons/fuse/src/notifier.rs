@@ -1,6 +1,6 @@
 //! Invalidation notifications to the kernel (`linux/fuse.h`).
 //!
-//! They are encoded here because fuser lacks FUSE_EXPIRE_ONLY. Unlike invalidating an entry, expiring it does
+//! They are encoded here, so that an isolated writer can send them. Unlike invalidating an entry, expiring it does
 //! not detach anything that is mounted or in use below it.
 //!
 //! ```text

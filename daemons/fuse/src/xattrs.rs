@@ -9,7 +9,7 @@ use super::privilege::Checked;
 use super::process::{Capability, Process};
 use super::sync::SYNC_XATTR;
 use bytes::Bytes;
-use fuser::{INodeNo, ReplyEmpty, ReplyXattr, Request};
+use fuser::{INodeNo, ReplyEmpty, ReplyXattr, Request, XattrFlags};
 use mooseng_client::mount::FsError;
 use mooseng_client::write_behind::WriteBehind;
 use mooseng_core::history::View;
@@ -26,7 +26,12 @@ pub(super) fn xattr_name(name: &OsStr) -> Result<XattrName, FsError> {
 }
 
 /// Decodes setxattr(2).
-pub(super) fn xattr_change(inode: InodeId, name: &OsStr, value: &[u8], flags: i32) -> Result<Op, FsError> {
+pub(super) fn xattr_change(
+    inode: InodeId,
+    name: &OsStr,
+    value: &[u8],
+    flags: XattrFlags,
+) -> Result<Op, FsError> {
     let mode = xattr_mode(flags).ok_or(Refusal::Invalid)?;
     if name == CLASS_XATTR {
         return Ok(Op::SetClass { inode, class: details::decode_class(value).ok_or(Refusal::Invalid)? });

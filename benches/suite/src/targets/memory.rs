@@ -2,9 +2,9 @@
 //! it separates MooseNG's overhead from the kernel's.
 
 use fuser::{
-    BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
-    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
-    ReplyEntry, ReplyOpen, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner,
+    Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
+    ReplyEntry, ReplyOpen, ReplyWrite, Request, SecurityContext, SetAttr, TimeOrNow, WriteFlags,
 };
 use mooseng_core::sync::Mutex;
 use std::collections::BTreeMap;
@@ -52,9 +52,9 @@ impl MemoryTree {
             .is_some_and(|((parent, _), _)| *parent == directory)
     }
 
-    fn create(&mut self, parent: INodeNo, name: &OsStr, kind: FileType, mode: u32) -> FileAttr {
+    fn create(&mut self, parent: INodeNo, name: &OsStr, kind: FileType, mode: Mode) -> FileAttr {
         self.inode_last += 1;
-        let attr = attr(self.inode_last, kind, mode as u16);
+        let attr = attr(self.inode_last, kind, mode.bits());
         self.entries.insert((parent.0, name.to_owned()), self.inode_last);
         self.files.insert(self.inode_last, MemoryFile { attr, bytes: Vec::new() });
         attr
@@ -144,30 +144,20 @@ impl Filesystem for Memory {
         &self,
         _request: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        _uid: Option<u32>,
-        _gid: Option<u32>,
-        size: Option<u64>,
-        _atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         _fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let mut tree = self.0.lock();
         let Some(file) = tree.files.get_mut(&ino.0) else { return reply.error(Errno::ENOENT) };
-        if let Some(mode) = mode {
-            file.attr.perm = mode as u16 & 0o7777;
+        if let Some(mode) = changes.mode {
+            file.attr.perm = mode.bits();
         }
-        if let Some(size) = size {
+        if let Some(size) = changes.size {
             file.resize(size);
         }
-        match mtime {
+        match changes.mtime {
             Some(TimeOrNow::SpecificTime(time)) => file.attr.mtime = time,
             Some(TimeOrNow::Now) => file.attr.mtime = SystemTime::now(),
             None => {}
@@ -180,9 +170,10 @@ impl Filesystem for Memory {
         _request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
+        mode: Mode,
+        _umask: Mode,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         reply.entry(&TTL, &self.0.lock().create(parent, name, FileType::Directory, mode), GENERATION);
@@ -193,11 +184,12 @@ impl Filesystem for Memory {
         _request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
-        _flags: i32,
+        mode: Mode,
+        _umask: Mode,
+        _flags: OpenFlags,
         _kill_suid_gid: bool,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let attr = self.0.lock().create(parent, name, FileType::RegularFile, mode);

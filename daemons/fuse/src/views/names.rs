@@ -5,7 +5,7 @@
 
 use super::nodes::{Known, Node, Role};
 use super::{SNAPSHOTS, TRASH, TTL, shown, unexpected_answer};
-use crate::adapter::{Adapter, GENERATION, MountRef, NO_CACHE, uncached_entry};
+use crate::adapter::{Adapter, GENERATION, MountRef, NO_CACHE};
 use crate::convert::file_type;
 use crate::kernel::Kernel;
 use crate::privilege::Checked;
@@ -117,13 +117,10 @@ impl Adapter {
                     return reply.send(None);
                 }
             }
-            let mut tables = kernel.views.lock();
+            let tables = kernel.views.lock();
             for Listed { cookie, name, node, kind } in entries {
                 if !reply.add(tables.nodes.number(node), cookie.saturating_add(DOTS), kind, &name) {
                     break;
-                }
-                if let Listing::Plus(_) = reply {
-                    tables.nodes.looked_up(node, number, None);
                 }
             }
             drop(tables);
@@ -145,9 +142,7 @@ impl Listing {
         let name = OsStr::from_bytes(name);
         match self {
             Self::Plain(reply) => !reply.add(number, offset, file_type(kind), name),
-            Self::Plus(reply) => {
-                !reply.add(number, offset, name, &NO_CACHE, &uncached_entry(number, kind), GENERATION)
-            }
+            Self::Plus(reply) => !reply.add_without_attr(number, offset, file_type(kind), name),
         }
     }
 

@@ -71,15 +71,7 @@ impl Filesystem for MinimalServer {
         reply.attr(&TTL, &minimal_attr(ino));
     }
 
-    fn statx(
-        &self,
-        _: &Request,
-        ino: INodeNo,
-        _: Option<FileHandle>,
-        _: u32,
-        _: StatxMask,
-        reply: ReplyStatx,
-    ) {
+    fn statx(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, _: StatxMask, reply: ReplyStatx) {
         self.0.lock().requests.push("statx");
         let attributes = StatxAttributes::IMMUTABLE;
         reply.statx(&TTL, &StatxAttr { attributes, attributes_mask: attributes, ..minimal_attr(ino).into() });
