@@ -25,6 +25,11 @@ macro_rules! with_checksum {
             checksum_crc64nvme: $headers.get("x-amz-checksum-crc64nvme").cloned(),
             checksum_sha1: $headers.get("x-amz-checksum-sha1").cloned(),
             checksum_sha256: $headers.get("x-amz-checksum-sha256").cloned(),
+            checksum_md5: None,
+            checksum_sha512: None,
+            checksum_xxhash128: None,
+            checksum_xxhash3: None,
+            checksum_xxhash64: None,
             $($rest)*
         }
     };

@@ -42,6 +42,11 @@ impl Front {
     ) -> Result<Self, String> {
         let mut config = S3Config::default();
         config.xml_max_body_size = REQUEST_MIB * MIB;
+        config.put_object_max_size = None;
+        // For links; `screening` refuses that version in a header.
+        config.enable_sig_v2 = true;
+        // `screening` judges a query by the operation that its other parameters select.
+        config.operation_id_routing = false;
         let admission = Admission { keys, timeout };
         let mut builder = S3ServiceBuilder::new(Operations);
         builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));

@@ -41,7 +41,8 @@ impl S3 for Operations {
 
     async fn create_bucket(&self, request: S3Request<CreateBucketInput>) -> Reply<CreateBucketOutput> {
         objects(&request).create_bucket(&request.input.bucket).await.map_err(refusal)?;
-        Ok(S3Response::new(CreateBucketOutput { location: Some(format!("/{}", request.input.bucket)) }))
+        let location = Some(format!("/{}", request.input.bucket));
+        Ok(S3Response::new(CreateBucketOutput { location, bucket_arn: None }))
     }
 
     async fn head_bucket(&self, request: S3Request<HeadBucketInput>) -> Reply<HeadBucketOutput> {

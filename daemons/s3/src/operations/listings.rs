@@ -63,6 +63,7 @@ pub(super) async fn buckets(objects: Objects, input: ListBucketsInput) -> Reply<
         name: Some(bucket.name),
         creation_date: Some(timestamp(bucket.created)),
         bucket_region: None,
+        bucket_arn: None,
     });
     let output = ListBucketsOutput {
         buckets: Some(buckets.collect()),
