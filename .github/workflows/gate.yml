@@ -19,7 +19,7 @@ jobs:
     timeout-minutes: 180
     # The gate needs Debian, /dev/fuse and namespaces. The volume keeps its files off the container's overlay.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
       volumes:
         - /mnt/mooseng-ci:/var/cache/mooseng-ci

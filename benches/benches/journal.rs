@@ -63,8 +63,7 @@ async fn commit(journal: &Journal, writers: u64, commits: u64) -> Duration {
             let (journal, left, bytes) = (journal.clone(), left.clone(), bytes.clone());
             tokio::spawn(async move {
                 let more = || {
-                    left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1))
-                        .is_ok()
+                    left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
                 };
                 while more() {
                     let stream = StreamId(id);

@@ -4,6 +4,9 @@
 //! This crate does no I/O and reads no clock. The simulator and the daemons implement [`env::Env`], and the
 //! same logic runs on both.
 
+// It has no code, and only selects the features of dependencies.
+use mooseng_features as _;
+
 pub mod age;
 pub mod blocks;
 pub mod calendar;

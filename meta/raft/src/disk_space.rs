@@ -176,7 +176,7 @@ impl Shortage {
         let take_turn = |end_ns: u64| (end_ns <= now.as_nanos()).then(|| (now + writing).as_nanos());
         let begins = self.start.is_some_and(|start| now >= start + SHORTAGE_INTERVAL + writing)
             && applied > self.attempted
-            && disk.turn_end_ns.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_turn).is_ok();
+            && disk.turn_end_ns.try_update(Ordering::Relaxed, Ordering::Relaxed, take_turn).is_ok();
         if begins {
             self.attempted = applied;
         }

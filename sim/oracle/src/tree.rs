@@ -146,7 +146,7 @@ mod tests {
         broken(&|tree| tree.entries.push(entry(InodeId::ROOT, "f", file(1))), "twice");
         broken(&|tree| tree.inodes.push(attr(file(1), 2, 1)), "there twice");
         broken(&|tree| tree.inodes[1].kind = FileKind::Regular, "is a Regular");
-        broken(&|tree| tree.inodes.truncate(0), "no root");
+        broken(&|tree| tree.inodes.clear(), "no root");
     }
 
     #[test]

@@ -73,7 +73,8 @@ pub(super) fn add(data: &[u8], epoch: u64, position: Position, proven: Position,
 
 /// Returns the data of whole stamped blocks.
 pub(super) fn remove(stamped: &[u8]) -> Bytes {
-    stamped.chunks_exact(BLOCK_BYTES).map(|block| &block[..DATA_BYTES]).collect::<Vec<_>>().concat().into()
+    let (blocks, _) = stamped.as_chunks::<BLOCK_BYTES>();
+    blocks.iter().map(|block| &block[..DATA_BYTES]).collect::<Vec<_>>().concat().into()
 }
 
 /// Decodes the stamp of the block at `position`. `None` if it is invalid, stale or misplaced.

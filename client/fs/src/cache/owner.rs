@@ -162,7 +162,6 @@ impl Cache {
     }
 
     /// Makes the kernel look up the names in these directories again.
-    #[must_use]
     pub(crate) fn invalidate_kernel_names(&self, directories: Vec<InodeId>) -> BoxFuture<'static, ()> {
         let kernel = self.lock().kernel.clone();
         kernel
@@ -314,7 +313,6 @@ impl CacheOwner {
 
     /// Clears all tables and the kernel's caches after a session loss. Does not wait for write-back: that needs
     /// the next session, which waits for this future.
-    #[must_use]
     pub(crate) fn lost(&self) -> BoxFuture<'static, ()> {
         let reset = |mut inner: MutexGuard<'_, CacheState>| {
             for table in inner.tables.values_mut() {
@@ -330,7 +328,6 @@ impl CacheOwner {
     }
 
     /// Invalidates the kernel's caches, once, if the leases have expired.
-    #[must_use]
     pub(crate) fn check_expiry(&self, now: Instant) -> BoxFuture<'static, ()> {
         let expired = |mut inner: MutexGuard<'_, CacheState>| {
             let kernel = inner.table(self.group).take_expiry(now).then(|| inner.kernel.clone()).flatten();
@@ -399,7 +396,6 @@ impl CacheOwner {
         self.with(|table| table.not_sent(changing));
     }
 
-    #[must_use]
     pub(crate) fn abandon_change(&self, changing: PendingChange) -> BoxFuture<'static, ()> {
         self.invalidate_with(|table| table.abandon_change(changing))
     }
@@ -431,7 +427,6 @@ impl CacheOwner {
     }
 
     /// Clears the cache and gives up all leases.
-    #[must_use]
     pub(crate) fn reset(&self) -> BoxFuture<'static, ()> {
         self.invalidate_with(CacheTable::reset)
     }
@@ -447,7 +442,6 @@ impl CacheOwner {
 
     /// Handles a poll reply. The future resolves once all listeners have applied the invalidation. If it is
     /// dropped early, the leases on files already written back are still returned.
-    #[must_use]
     pub(crate) fn on_poll(
         &self,
         sent: SentPoll,

@@ -67,7 +67,8 @@ fn validity(der: &[u8]) -> Option<Validity> {
 /// Parses `YYMMDDhhmmssZ` or `YYYYMMDDhhmmssZ`. Times beyond the range of `WallTime` saturate.
 fn time(text: &[u8]) -> Option<WallTime> {
     let digits = text.strip_suffix(b"Z").filter(|digits| digits.iter().all(u8::is_ascii_digit))?;
-    let pairs = digits.chunks_exact(2).map(|pair| i64::from((pair[0] - b'0') * 10 + (pair[1] - b'0')));
+    let (pairs, _) = digits.as_chunks();
+    let pairs = pairs.iter().map(|[tens, ones]| i64::from((tens - b'0') * 10 + (ones - b'0')));
     let (year, [month, day, hour, minute, second]) = match pairs.collect::<Vec<_>>()[..] {
         [year, a, b, c, d, e] => (year + if year < 50 { 2_000 } else { 1_900 }, [a, b, c, d, e]),
         [century, year, a, b, c, d, e] => (century * 100 + year, [a, b, c, d, e]),

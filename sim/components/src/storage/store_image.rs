@@ -213,7 +213,8 @@ impl StoreImage {
 }
 
 fn table_records(body: &[u8]) -> Vec<FoundRecord> {
-    body[40..].chunks_exact(RECORD_BYTES).filter_map(FoundRecord::decode).collect()
+    let (records, _) = body[40..].as_chunks::<RECORD_BYTES>();
+    records.iter().filter_map(|record| FoundRecord::decode(record)).collect()
 }
 
 /// The records of a segment's valid batches, and whether any other sector is written or precedes a batch.

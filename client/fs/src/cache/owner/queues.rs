@@ -98,7 +98,6 @@ impl Cache {
     }
 
     /// Makes the kernel drop inodes, and then writes back their data, as a recall does.
-    #[must_use]
     pub(crate) fn invalidate_listeners(&self, dropped: Invalidation) -> BoxFuture<'static, ()> {
         let kernel = self.lock().kernel.clone();
         let files = self.lock().files.clone();
