@@ -136,7 +136,7 @@ impl Profile {
             json!({
                 "trace": to_hex(&call.trace),
                 "operation": call.operation,
-                "inode": call.inode,
+                "inode": call.inode.to_string(),
                 "duration_ns": call.duration_ns,
                 "hanging": call.hanging,
                 "causes": Value::from_iter(causes),
