@@ -99,7 +99,7 @@ def test_a_slowed_disk_is_found_and_drained(cluster, operator):
         expect(operator.row("chunk/104")).to_contain_text(re.compile("drain(ing|ed)"))
     operator.follow("chunk/104")
     cluster.run_printed(*operator.act("Stop drain"))
-    wait_until("the action is recorded", lambda: "started to drain chunk server 104" in cluster.cluster_events("to drain"))
+    wait_until("the action is recorded", lambda: "ran disk drain disk=104" in cluster.cluster_events("disk drain"))
 
 
 def test_a_lost_quorum_is_explained(cluster, operator):
