@@ -79,7 +79,7 @@ impl Runbook {
             .replace("$(hostname)", &node.name);
         let template = node.command(&[]);
         let mut shell = Command::new("sh");
-        shell.args(["-c", &format!("mooseng() {{ case $2 in recover|confirm) set -- \"$@\" --yes;; esac; \"$BINARY\" \"$@\"; }}; {line}")]);
+        shell.args(["-c", &format!("mooseng() {{ case $2 in add|confirm|recover) set -- \"$@\" --yes;; esac; \"$BINARY\" \"$@\"; }}; {line}")]);
         shell.envs(template.get_envs().filter_map(|(name, value)| Some((name, value?))));
         shell
             .env("BINARY", template.get_program())
