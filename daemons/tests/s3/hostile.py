@@ -152,16 +152,18 @@ def send_until_answered(connection, piece, count):
 
 
 def huge_requests(cluster):
-    """s3s would buffer a chunk of any size. Eight of 2 GiB cost no more than the budget."""
+    """s3s buffers a signed chunk of up to 256 MiB. Eight of them cost no more than the budget."""
     server, client = cluster.start_with_bucket("--memory-mib", "64")
     large = os.urandom(12 * MIB)
     client.send("PUT", *client.prepare_chunked("/data/large", len(large)), chunks(large, checksum=crc32(large))).expect("200")
     before = server.peak_mib()
 
     def send_chunk(_):
-        with client.begin("PUT", *client.prepare_chunked("/data/huge", 2 << 30), 3 << 30) as connection:
-            connection.sendall(b"80000000\r\n")
-            send_until_answered(connection, bytes(MIB), 512).expect("503 SlowDown")
+        headers = {"content-encoding": "aws-chunked", "x-amz-decoded-content-length": str(256 * MIB)}
+        signed = client.prepare("PUT", "/data/huge", None, headers, "STREAMING-AWS4-HMAC-SHA256-PAYLOAD")
+        with client.begin("PUT", *signed, 257 * MIB) as connection:
+            connection.sendall(b"%x;chunk-signature=%s\r\n" % (256 * MIB, b"0" * 64))
+            send_until_answered(connection, bytes(MIB), 256).expect("503 SlowDown")
 
     list(ThreadPoolExecutor(8).map(send_chunk, range(8)))
     with client.begin("POST", *client.prepare("POST", "/data", {"delete": ""}), 1 << 30) as connection:
