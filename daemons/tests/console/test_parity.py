@@ -42,7 +42,9 @@ def test_each_reading_action_is_the_same_both_ways(cluster):
     cluster.execute(["sync", cluster.point])
     cluster.snapshot_create("/parity", "two")
     cluster.quota_set("/parity", inodes=10)
-    session = next(one["session"] for one in cluster.session_ls.json()["sessions"] if one["mount_point"] == str(cluster.point))
+    # A new leader learns the mount point from the mount's next report.
+    own = lambda: [one["session"] for one in cluster.session_ls.json()["sessions"] if one["mount_point"] == str(cluster.point)]
+    session = wait_until("the mount is listed", own)[0]
     arguments = ARGUMENTS | {"cluster/session/show": {"session": session}, "file/find": {"id": (top / "file").stat().st_ino}}
     paths = cluster.api.get("openapi.json")["paths"]
     routes = [path.removeprefix("/api/v1/") for path, methods in paths.items() if methods.get("get", {}).get("operationId", "").startswith("get_")]

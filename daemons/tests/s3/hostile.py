@@ -54,7 +54,9 @@ def check_unknown_operations(client):
     client.put("/data/plain", b"object", query={"x-id": "PutObject"}).expect("200")
     for query in {"annotation": "", "annotationName": "a"}, {"encryption": ""}, {"x-amz-copy-source": "data/secret"}:
         for method in "PUT", "DELETE", "GET":
-            client.call(method, "/data/plain", query=query).expect("501 NotImplemented")
+            # It parses the body of an operation that it knows before it refuses that.
+            outcome = client.call(method, "/data/plain", query=query).outcome()
+            assert outcome in ("501 NotImplemented", "400 MissingRequestBodyError"), (method, query, outcome)
     for query in {"uploadId": "1"}, {"partNumber": "1"}:
         client.put("/data/plain", query=query).expect("501 NotImplemented")
     deletion = b"<Delete><Object><Key><![CDATA[com]]>plain</Key></Object></Delete>"
