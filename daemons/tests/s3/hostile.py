@@ -54,9 +54,9 @@ def check_unknown_operations(client):
     client.put("/data/plain", b"object", query={"x-id": "PutObject"}).expect("200")
     for query in {"annotation": "", "annotationName": "a"}, {"encryption": ""}, {"x-amz-copy-source": "data/secret"}:
         for method in "PUT", "DELETE", "GET":
-            # It parses the body of an operation that it knows before it refuses that.
-            outcome = client.call(method, "/data/plain", query=query).outcome()
-            assert outcome in ("501 NotImplemented", "400 MissingRequestBodyError"), (method, query, outcome)
+            # s3s knows this one, and parses its body first.
+            needs_body = method == "PUT" and "encryption" in query
+            client.call(method, "/data/plain", query=query).expect("400 MissingRequestBodyError" if needs_body else "501 NotImplemented")
     for query in {"uploadId": "1"}, {"partNumber": "1"}:
         client.put("/data/plain", query=query).expect("501 NotImplemented")
     deletion = b"<Delete><Object><Key><![CDATA[com]]>plain</Key></Object></Delete>"
@@ -168,6 +168,9 @@ def huge_requests(cluster):
             send_until_answered(connection, bytes(MIB), 256).expect("503 SlowDown")
 
     list(ThreadPoolExecutor(8).map(send_chunk, range(8)))
+    # An unsigned chunk is streamed, so it may exceed the budget.
+    unsigned = bytes(192 * MIB)
+    client.send("PUT", *client.prepare_chunked("/data/huge", len(unsigned)), chunks(unsigned, checksum=crc32(unsigned))).expect("200")
     with client.begin("POST", *client.prepare("POST", "/data", {"delete": ""}), 1 << 30) as connection:
         send_until_answered(connection, b"<Delete>" * (MIB // 8), 512).expect("400 InvalidRequest")
     assert client.send("GET", "/", {"long": "x" * 100_000}).status == 431
