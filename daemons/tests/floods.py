@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """floods.py BINARY: prints the p99 of one export's `stat` and small synced write, while another floods the cluster.
 
-Each flood has 64 processes on a mount of its own. They are niced, as if they ran on another computer. Needs root.
+Each flood has 64 processes on the other export's mount. They are niced, as if they ran on another computer. Needs root.
 """
 import itertools
 import multiprocessing
@@ -11,6 +11,7 @@ import time
 
 sys.dont_write_bytecode = True
 from cluster import RunningCluster
+from harness import run
 
 PROCESSES = 64
 SECONDS = 8
@@ -58,7 +59,7 @@ with RunningCluster() as cluster:
     greedy, modest = (cluster.mount(name, "rw squash=none") for name in ("/greedy", "/modest"))
     for number in range(2_000):
         (greedy / f"listed/{number}").touch()
-    os.sync()
+    run("sync", greedy)
     idle = p99_ms(modest / "file")
     print(f"idle: stat {idle[0]:.2f} ms, synced write {idle[1]:.2f} ms")
     for flood in listings, creates, writes:

@@ -42,7 +42,6 @@ def test_each_reading_action_is_the_same_both_ways(cluster):
     cluster.execute(["sync", cluster.point])
     cluster.snapshot_create("/parity", "two")
     cluster.quota_set("/parity", inodes=10)
-    # A new leader learns the mount point from the mount's next report.
     own = lambda: [one["session"] for one in cluster.session_ls.json()["sessions"] if one["mount_point"] == str(cluster.point)]
     session = wait_until("the mount is listed", own)[0]
     arguments = ARGUMENTS | {"cluster/session/show": {"session": session}, "file/find": {"id": (top / "file").stat().st_ino}}
