@@ -4,7 +4,8 @@
 //! and no other chunk server until the leader replies. Operators need no keys.
 
 use mooseng_core::capability::{Key, PartRight, PrincipalId};
-use mooseng_core::id::SliceId;
+use mooseng_core::cross_checksum::ContentId;
+use mooseng_core::id::{PartId, SliceId};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::time::Instant;
 use mooseng_net::convert;
@@ -15,6 +16,9 @@ use std::time::Duration;
 
 /// For how long a reply from an older state is taken for that of a deposed leader. After that, the cluster was restored.
 const OLDER_IGNORED: Duration = Duration::from_secs(10);
+
+/// The keys of this many epochs come before the key for receipts.
+const EPOCHS: usize = 3;
 
 #[derive(Default)]
 pub(crate) struct CapabilityKeys(Option<Received>);
@@ -46,6 +50,12 @@ impl CapabilityKeys {
         current.map_or(0, |key| key.capability(PrincipalId::RELAY, slice, PartRight::Read))
     }
 
+    /// Proves to the leader that this disk has stored a part.
+    pub(crate) fn receipt(&self, part: PartId, content: ContentId) -> u64 {
+        let key = self.0.as_ref().and_then(|held| held.keys.get(EPOCHS));
+        key.map_or(0, |key| key.receipt(part, content))
+    }
+
     pub(crate) fn check(
         &self,
         principal: &Principal,
@@ -72,7 +82,8 @@ impl CapabilityKeys {
             return unavailable();
         }
         let id = PrincipalId::of(principal);
-        let is_for = |id| held.keys.iter().any(|key| key.capability(id, slice, right) == capability);
+        let is_for =
+            |id| held.keys.iter().take(EPOCHS).any(|key| key.capability(id, slice, right) == capability);
         let may_relay = principal.role() == Role::Chunk && right == PartRight::Read;
         if held.revoked.contains(&id) || !(is_for(id) || (may_relay && is_for(PrincipalId::RELAY))) {
             return Err(Status::new(

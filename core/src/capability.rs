@@ -4,10 +4,12 @@
 //! ```text
 //!   tag key ──────────────────> tag:         the leader has shown this file or slice to the principal
 //!   epoch key ──> server key ──> capability:  the principal may read or write this slice's parts on that server
+//!   tag key ────> server key ──> receipt:     that server has stored this part with these contents, for any writer
 //! ```
 
+use crate::cross_checksum::ContentId;
 use crate::history::View;
-use crate::id::{InodeId, ServerId, SliceId};
+use crate::id::{InodeId, PartId, ServerId, SliceId};
 use crate::identity::{Principal, Role};
 use crate::random::Rng;
 use std::fmt;
@@ -54,6 +56,7 @@ enum Purpose {
     Revocation,
     View,
     Secret,
+    Receipt,
 }
 
 /// Must this principal prove its rights? Operators and metadata servers may do everything anyway.
@@ -89,7 +92,7 @@ impl Key {
         Self(self.mac(Purpose::Derive, 0, number))
     }
 
-    /// The key that one chunk server gets for this epoch key.
+    /// The key that one chunk server gets for this epoch key, or for the tag key.
     pub fn for_server(&self, server: ServerId) -> Self {
         self.derive(server.0)
     }
@@ -124,6 +127,12 @@ impl Key {
             PartRight::Write => Purpose::Write,
         };
         first_word(&self.mac(purpose, principal.0, slice.raw()))
+    }
+
+    /// Computes a receipt with a server's key. A commit presents the XOR of the receipts of a slice's parts.
+    pub fn receipt(&self, part: PartId, content: ContentId) -> u64 {
+        let key = self.mac(Purpose::Receipt, part.index.into(), part.slice.raw());
+        first_word(blake3::keyed_hash(&key, &content.0).as_bytes())
     }
 
     fn mac(&self, purpose: Purpose, principal: u64, subject: u64) -> [u8; 32] {

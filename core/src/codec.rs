@@ -197,6 +197,7 @@ fields!(enum Refusal {
     27 => ReadOnly,
     28 => LocksLost,
     29 => OwnerQuotaExceeded,
+    30 => NotStored,
 });
 
 impl FileKind {

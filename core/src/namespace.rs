@@ -619,6 +619,9 @@ pub enum Refusal {
     /// The client must store the slice again, on other servers.
     #[error("a part is on a chunk server that was removed")]
     ServerRetired,
+    /// The client must look up the file's class, and store the slice again.
+    #[error("a slice is not stored as its commit says, or as its class demands")]
+    NotStored,
     /// A precondition failed. The client must read the current state again.
     #[error("the file is not in the expected state")]
     Conflict,
@@ -662,6 +665,11 @@ pub enum Refusal {
 }
 
 impl Refusal {
+    /// Can the commit succeed if its data are stored again, in new slices?
+    pub fn asks_to_store_again(self) -> bool {
+        matches!(self, Self::NotPending | Self::ServerRetired | Self::NotStored)
+    }
+
     pub fn is_over_quota(self) -> bool {
         matches!(self, Self::QuotaExceeded | Self::OwnerQuotaExceeded)
     }

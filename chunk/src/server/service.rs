@@ -201,11 +201,13 @@ impl Chunk for ChunkService {
         let done = self.store_piece(&call.claims()?.principal, part, &request, piece).await;
         match done {
             Ok(Some(Sealed { root, incarnation })) => {
-                let relay_capability = self.server.keys().for_relay(part.slice);
+                let stored = self.server.store.info(part);
+                let keys = self.server.keys();
                 Ok(PutPartReply {
                     root: root.to_vec().into(),
                     incarnation,
-                    relay_capability,
+                    relay_capability: keys.for_relay(part.slice),
+                    receipt: stored.map_or(0, |stored| keys.receipt(part, stored.content)),
                     ..reply(PartOutcome::Done)
                 })
             }

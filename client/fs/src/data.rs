@@ -285,6 +285,7 @@ impl SliceStore {
         // Further copies wait for the first, which is their source.
         let (mut unsent, mut source) = (Vec::new(), None);
         let mut sends = FuturesUnordered::new();
+        let mut receipt = 0;
         let mut rounds = 0;
         loop {
             unsent.extend(upload.sends());
@@ -305,7 +306,8 @@ impl SliceStore {
                 UploadStatus::Waiting => match sends.next().await {
                     Some((index, server, Ok(Ok(stored)))) => {
                         upload.stored(index, server);
-                        source = source.or(stored);
+                        source = source.or(stored.source);
+                        receipt ^= stored.receipt;
                         measured.set_stuck(false);
                         time = RetryTime::new(servers);
                     }
@@ -318,6 +320,9 @@ impl SliceStore {
                 },
                 UploadStatus::Durable(parts) => {
                     measured.is_stored = true;
+                    if let Some(authorizer) = &servers.authorizer {
+                        authorizer.keep_receipt(slice, receipt);
+                    }
                     return Ok(parts);
                 }
                 UploadStatus::Failed(error) => return Err(error),

@@ -267,6 +267,14 @@ impl OpenFileSet {
         OpenFile::new(self.clone(), file)
     }
 
+    /// Fetches the class of a file, and uses it for the next writes.
+    pub(crate) async fn refresh_class(&self, inode: InodeId) -> Option<FileClass> {
+        let class = self.mount.fetch_class(inode).await?;
+        let file = self.table().find(inode);
+        file.inspect(|file| file.set_class(class));
+        Some(class)
+    }
+
     /// Opens a file in the trash or in a snapshot, with the map of its start. It shares no state with the live file.
     pub(crate) fn open_past(&self, attr: &Attr, first: RangeMap, maps: Arc<dyn FileService>) -> OpenFile {
         let mut file = SharedFile::new(self.mount.clone(), attr.inode, attr.class, attr.into());

@@ -75,9 +75,11 @@ fn refused(refusal: Refusal) -> Errno {
         Refusal::VolumeRoot => Errno::BUSY,
         // Internal to the protocol. Applications see these only if the client and the service are out of
         // sync.
-        Refusal::NotPending | Refusal::TooManyPending | Refusal::ServerRetired | Refusal::Conflict => {
-            Errno::IO
-        }
+        Refusal::NotPending
+        | Refusal::TooManyPending
+        | Refusal::ServerRetired
+        | Refusal::NotStored
+        | Refusal::Conflict => Errno::IO,
     }
 }
 

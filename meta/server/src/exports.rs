@@ -19,7 +19,7 @@ use mooseng_meta_service::exports::Requester;
 use mooseng_meta_service::request::{ReadReply, ReadRequest};
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, Reply};
-use mooseng_meta_state::exports::{EXPORTS_MAX, ExportCommand, ExportRecord};
+use mooseng_meta_state::exports::{AccessKeys, EXPORTS_MAX, ExportCommand, ExportRecord};
 use mooseng_net::convert;
 use mooseng_net::proto::exports::{
     CheckRootReply, CheckRootRequest, ExportSecret, ExportStatus, Exports, GetCapabilityReply,
@@ -66,8 +66,8 @@ impl MetaServer {
     /// The keys for a heartbeat's reply. Heartbeats also drive the rotation, because only chunk servers need it.
     pub(super) fn disk_keys(&self, state: &State, server: ServerId) -> Vec<Bytes> {
         // Until the first keys are committed, an unused one makes the server refuse every capability.
-        let unused = || self.config.key_epoch.map(|_| [self.random_key(); 3]);
-        let keys = state.exports.keys().map(|keys| keys.epoch_keys).or_else(unused).into_iter().flatten();
+        let unused = || self.config.key_epoch.map(|_| [self.random_key(); 4]);
+        let keys = state.exports.keys().map(AccessKeys::for_disks).or_else(unused).into_iter().flatten();
         keys.map(|key| Bytes::copy_from_slice(&key.for_server(server).0)).collect()
     }
 

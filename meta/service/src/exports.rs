@@ -5,6 +5,7 @@
 
 mod confinement;
 mod gate;
+mod new_slices;
 mod notes;
 mod operations;
 mod requester;

@@ -9,10 +9,12 @@ use crate::store::subject::subject;
 use crate::{Keyed, Nonce, SmallTable, State, StateTable, fields};
 use mooseng_core::capability::{Key, PartAccess, PrincipalId};
 use mooseng_core::codec::COUNT_MAX;
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::export::{Export, ExportRule};
-use mooseng_core::id::SessionId;
+use mooseng_core::id::{PartId, SessionId};
 use mooseng_core::identity::{Principal, Role};
-use mooseng_core::namespace::Refusal;
+use mooseng_core::namespace::{NewSlice, Refusal};
+use std::ops::BitXor;
 
 subject! {
     /// The exports, and the keys that sign their access to parts.
@@ -80,6 +82,21 @@ keyed_records! {
 impl AccessKeys {
     pub fn capability(&self, principal: PrincipalId, access: PartAccess) -> u64 {
         self.epoch_keys[0].for_server(access.server).capability(principal, access.slice, access.right)
+    }
+
+    /// What each disk's keys are derived from: the epoch keys, and then the key for receipts, which never expire.
+    pub fn for_disks(&self) -> [Key; 4] {
+        let [current, previous, next] = self.epoch_keys;
+        [current, previous, next, self.tag_key]
+    }
+
+    /// What the writer of a slice has, if it has stored all parts that the slice names.
+    pub fn receipt(&self, info: &NewSlice) -> u64 {
+        let content = ContentId::new(info.digest, info.class, info.length);
+        let receipts = (0..=u8::MAX).zip(&info.parts).filter_map(|(index, server)| {
+            Some(self.tag_key.for_server((*server)?).receipt(PartId { slice: info.slice, index }, content))
+        });
+        receipts.fold(0, BitXor::bitxor)
     }
 }
 

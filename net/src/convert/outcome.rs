@@ -116,7 +116,7 @@ messages! {
 enums! {
     Refusal {
         NotFound, Exists, NotDirectory, IsDirectory, NotEmpty, Invalid, NameTooLong, TooManyLinks, NotPermitted,
-        Stale, NoSpace, NotPending, TooManyPending, ServerRetired,
+        Stale, NoSpace, NotPending, TooManyPending, ServerRetired, NotStored,
         Conflict, AccessDenied, NoAttribute, TooBig,
         Unsupported, Locked, TooManyLocks, Deadlock, ReadOnly, QuotaExceeded, CrossesVolumes, VolumeRoot,
         LocksLost, OwnerQuotaExceeded, CrossesClasses,

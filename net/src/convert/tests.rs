@@ -34,7 +34,7 @@ const KINDS: [FileKind; 7] = [
     FileKind::BlockDevice,
 ];
 
-const REFUSALS: [Refusal; 23] = [
+const REFUSALS: [Refusal; 24] = [
     Refusal::NotFound,
     Refusal::Exists,
     Refusal::NotDirectory,
@@ -49,6 +49,7 @@ const REFUSALS: [Refusal; 23] = [
     Refusal::NotPending,
     Refusal::TooManyPending,
     Refusal::ServerRetired,
+    Refusal::NotStored,
     Refusal::Conflict,
     Refusal::AccessDenied,
     Refusal::NoAttribute,

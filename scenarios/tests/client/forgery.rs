@@ -1,4 +1,7 @@
-//! A hostile writer with an export tries to commit slices that read differently later.
+//! A hostile writer with an export tries to commit slices that read differently later, or that lack parts.
+//!
+//! Its commit needs receipts, so it can forge parts only afterwards. An operator commits the other forgeries, to test
+//! the checks of readers and of repair.
 //!
 //! The oracle reads each slice from every sufficient set of its parts: after the commit, after the writer has put other
 //! contents on all servers, and after a repair and a power failure. All reads that succeed must agree.
@@ -16,7 +19,7 @@ use mooseng_core::env::{Body, Env, sleep};
 use mooseng_core::erasure::{Codec, Layout, codec};
 use mooseng_core::export::{Export, ExportRule, Squash};
 use mooseng_core::id::{InodeId, PartId, ServerId, SliceId};
-use mooseng_core::namespace::{Answer, CommitTerms, FileExtent, Name, Op, Query, SliceInfo};
+use mooseng_core::namespace::{Answer, Attr, CommitTerms, FileExtent, Name, Op, Query, Refusal, SliceInfo};
 use mooseng_core::plant::with_bug;
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::proto::chunk::{ChunkClient, PartOutcome, PartSource, PutPartRequest, ReadPartRequest};
@@ -44,12 +47,17 @@ enum Attack {
     Unproven,
     /// The shards are right, but are committed as copies.
     WrongClass,
+    /// The writer stores nothing.
+    Absent,
+    /// All parts are right, but the file has another class.
+    OwnClass,
 }
 
-const ATTACKS: [Attack; 6] = {
+const ATTACKS: [Attack; 8] = {
     use Attack::*;
-    [Late, WrongPart, TwoVersions, WrongParity, Unproven, WrongClass]
+    [Late, WrongPart, TwoVersions, WrongParity, Unproven, WrongClass, Absent, OwnClass]
 };
+const LAYOUTS: [(&str, u32); 3] = [("copies=2", 100), ("copies=3", 300_000), ("ec=2+2", 140_001)];
 
 struct Forgery {
     attack: Attack,
@@ -107,8 +115,9 @@ impl Client {
         self.session.mutate(&op).await.unwrap().outcome.unwrap()
     }
 
-    /// Ignores whether the server stores the part.
-    async fn put(&self, server: u64, part: PartId, bytes: &Bytes, sum: Option<&CrossChecksum>) {
+    /// Returns the receipt, or 0 if the server does not store the part.
+    async fn put(&self, server: u64, part: PartId, bytes: &Bytes, sum: Option<&CrossChecksum>) -> u64 {
+        let mut receipt = 0;
         let client = ChunkClient::new(self.channels.to(&listing(server).address));
         for offset in (0..bytes.len()).step_by(PIECE_BYTES).rev() {
             let piece = bytes.slice(offset..bytes.len().min(offset + PIECE_BYTES));
@@ -124,8 +133,10 @@ impl Client {
                 cross_checksum: sum.map(CrossChecksum::encode).unwrap_or_default(),
                 source: None,
             };
-            client.put(&request, Body::Bytes(piece), self.env.clock().now() + CALL_MAX).await.unwrap();
+            let deadline = self.env.clock().now() + CALL_MAX;
+            receipt = client.put(&request, Body::Bytes(piece), deadline).await.unwrap().receipt;
         }
+        receipt
     }
 
     /// Puts part N on server N + 1, and returns what the commit will claim.
@@ -133,17 +144,21 @@ impl Client {
         let [right, other] = [10, 20].map(|version| parts(layout, version));
         let last = right.len() - 1;
         let mut sent = right.clone();
-        if !matches!(attack, Attack::Late | Attack::WrongClass) {
+        if !matches!(attack, Attack::Late | Attack::WrongClass | Attack::OwnClass) {
             sent[last] = other[last].clone();
         }
         let listed = if attack == Attack::WrongParity { &sent } else { &right };
         let sum = (attack != Attack::Unproven).then(|| CrossChecksum::new(layout, listed));
         let other_sum = CrossChecksum::new(layout, &other);
+        let mut receipt = 0;
         for (index, bytes) in sent.iter().enumerate() {
             let sum =
                 if attack == Attack::TwoVersions && index == last { Some(&other_sum) } else { sum.as_ref() };
-            self.put(index as u64 + 1, PartId { slice, index: index as u8 }, bytes, sum).await;
+            if attack != Attack::Absent {
+                receipt ^= self.put(index as u64 + 1, PartId { slice, index: index as u8 }, bytes, sum).await;
+            }
         }
+        self.session.keep_receipt(slice, receipt);
         let servers = (1..=sent.len() as u64).map(|server| Some(ServerId(server))).collect();
         let mut info = SliceInfo::stored(slice, layout.class(), layout.length(), servers);
         info.digest = sum.map(|sum| sum.digest());
@@ -155,10 +170,16 @@ impl Client {
         info
     }
 
-    async fn forge(&self, attack: Attack, layout: Layout) -> Forgery {
-        let name = Name::new(format!("{attack:?} {layout:?}")).unwrap();
+    async fn create(&self, name: String) -> Attr {
+        let name = Name::new(name).unwrap();
         let create = Op::Create { parent: InodeId::ROOT, name, mode: 0o600, umasked: 0, uid: 0, gid: 0 };
         let Answer::Attr(attr) = self.change(create).await else { panic!("no attributes") };
+        attr
+    }
+
+    /// `None` if the commit is refused. The operator gives the file the class that the commit will claim.
+    async fn forge(&self, operator: &Self, attack: Attack, layout: Layout) -> Option<Forgery> {
+        let attr = self.create(format!("{attack:?} {layout:?}")).await;
         let inode = attr.inode;
         let slice = <dyn FileService>::grant(&self.session, inode, 1).await.unwrap()[0];
         for server in 1..=SERVERS {
@@ -167,9 +188,12 @@ impl Client {
         let committed = self.upload(attack, slice, layout).await;
         let slices = vec![committed.clone()];
         let extents = vec![FileExtent { offset: 0, length: committed.length, slice, slice_offset: 0 }];
-        self.change(Op::Commit { inode, slices, extents, mtime: attr.mtime, terms: CommitTerms::default() })
-            .await;
-        Forgery { attack, inode, committed, seen: BTreeMap::new() }
+        let class = if attack == Attack::OwnClass { "copies=5".parse().unwrap() } else { committed.class };
+        operator.change(Op::SetClass { inode, class: class.into() }).await;
+        let commit = Op::Commit { inode, slices, extents, mtime: attr.mtime, terms: CommitTerms::default() };
+        let refusal = self.session.mutate(&commit).await.unwrap().outcome.err();
+        assert!(matches!(refusal, None | Some(Refusal::NotStored)), "{refusal:?}");
+        refusal.is_none().then(|| Forgery { attack, inode, committed, seen: BTreeMap::new() })
     }
 
     /// Offers every server other contents for the first and the last part. The capabilities outlast the commit.
@@ -207,11 +231,16 @@ impl Client {
 
 async fn play(env: Env, control: Control) -> Vec<Forgery> {
     let reader = Client::new(env.clone()).await;
-    let writer = Client::with_export(&env).await;
+    let tenant = Client::with_export(&env).await;
     let mut forgeries = Vec::new();
-    for (class, length) in [("copies=2", 100), ("copies=3", 300_000), ("ec=2+2", 140_001)] {
-        for attack in ATTACKS {
-            let mut forgery = writer.forge(attack, Layout::new(class.parse().unwrap(), length)).await;
+    for (class, length) in LAYOUTS {
+        // An operator needs no cross-checksum, and may choose any class.
+        for attack in
+            ATTACKS.into_iter().filter(|attack| ![Attack::Unproven, Attack::OwnClass].contains(attack))
+        {
+            let writer = if attack == Attack::Late { &tenant } else { &reader };
+            let layout = Layout::new(class.parse().unwrap(), length);
+            let mut forgery = writer.forge(&reader, attack, layout).await.expect("the commit succeeds");
             reader.observe(&mut forgery).await;
             writer.spread(&forgery.committed).await;
             reader.observe(&mut forgery).await;
@@ -228,7 +257,7 @@ async fn play(env: Env, control: Control) -> Vec<Forgery> {
     sleep(&env, Duration::from_secs(5)).await;
     for forgery in &mut forgeries {
         let is_complete = reader.observe(forgery).await;
-        let has_enough_parts = !matches!(forgery.attack, Attack::Unproven | Attack::WrongClass);
+        let has_enough_parts = !matches!(forgery.attack, Attack::Absent | Attack::WrongClass);
         let is_repairable = has_enough_parts && mooseng_core::plant::reached() == 0;
         assert!(
             is_complete || !is_repairable,
@@ -243,9 +272,7 @@ async fn play(env: Env, control: Control) -> Vec<Forgery> {
 /// The writer stores a copy on server 1, and has no capability for server 3.
 async fn abuse_relay(env: Env) {
     let writer = Client::with_export(&env).await;
-    let name = Name::new("file").unwrap();
-    let create = Op::Create { parent: InodeId::ROOT, name, mode: 0o600, umasked: 0, uid: 0, gid: 0 };
-    let Answer::Attr(attr) = writer.change(create).await else { panic!("no attributes") };
+    let attr = writer.create("file".into()).await;
     let slice = <dyn FileService>::grant(&writer.session, attr.inode, 1).await.unwrap()[0];
     let layout = Layout::new("copies=2".parse().unwrap(), 5_000);
     let copies = parts(layout, 10);
@@ -329,4 +356,31 @@ fn each_check_stops_an_attack() {
     ] {
         assert!(with_bug(bug, successful_attacks).contains(&attack), "{bug}");
     }
+}
+
+/// The attacks whose commit an export gets through.
+fn committed_attacks() -> BTreeSet<Attack> {
+    let (mut sim, node) = cluster();
+    let env = sim.env(node);
+    let story = async move {
+        let operator = Client::new(env.clone()).await;
+        let tenant = Client::with_export(&env).await;
+        let mut committed = BTreeSet::new();
+        for (class, length) in LAYOUTS {
+            for attack in ATTACKS {
+                let forgery =
+                    tenant.forge(&operator, attack, Layout::new(class.parse().unwrap(), length)).await;
+                committed.extend(forgery.map(|forgery| forgery.attack));
+            }
+        }
+        committed
+    };
+    sim.run(node, Duration::from_secs(900), story).expect("the story ends")
+}
+
+#[test]
+fn an_export_commits_only_what_it_has_stored_in_the_class_of_the_file() {
+    assert_eq!(committed_attacks(), [Attack::Late].into());
+    assert!(with_bug("commit-needs-no-receipts", committed_attacks).contains(&Attack::Absent));
+    assert!(with_bug("commit-chooses-any-class", committed_attacks).contains(&Attack::OwnClass));
 }

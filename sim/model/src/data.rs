@@ -673,5 +673,6 @@ fn cover_same_bytes(one: &[FileExtent], other: &[FileExtent]) -> bool {
 fn too_few_parts(slices: &[NewSlice]) -> Option<Refusal> {
     let durable = |info: &NewSlice| info.parts.iter().flatten().count();
     let few = |info: &NewSlice| !info.parts.is_empty() && !class::may_commit(info.class, durable(info));
-    slices.iter().any(few).then_some(Refusal::NoSpace)
+    let first = slices.iter().find(|info| few(info))?;
+    Some(if durable(first) == 0 { Refusal::NotStored } else { Refusal::NoSpace })
 }

@@ -5,6 +5,7 @@ use crate::error::ClientError;
 use futures::future::BoxFuture;
 use mooseng_core::capability::{PartAccess, PartRight};
 use mooseng_core::env::timeout;
+use mooseng_core::id::SliceId;
 use mooseng_core::namespace::Refusal;
 use mooseng_net::rpc::{CallError, Code};
 
@@ -15,6 +16,9 @@ pub trait Authorizer: Send + Sync + 'static {
 
     /// Requests a capability from the leader. `None` if the leader refuses this slice.
     fn fetch(&self, access: PartAccess) -> BoxFuture<'_, Result<Option<u64>, ClientError>>;
+
+    /// Keeps the XOR of the receipts of a new slice's parts, for its commit. Only an export needs it.
+    fn keep_receipt(&self, _slice: SliceId, _receipt: u64) {}
 }
 
 impl ServerChannels {

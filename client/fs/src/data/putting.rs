@@ -29,6 +29,13 @@ const RESUMPTIONS_MAX: u32 = 8;
 /// A server discards an idle upload. Its next piece may wait for minutes on a full link.
 const KEEP_INTERVAL: Duration = Duration::from_secs(10);
 
+/// A part is durable.
+pub(super) struct Stored {
+    /// Lets other servers fetch it.
+    pub(super) source: Option<PartSource>,
+    pub(super) receipt: u64,
+}
+
 struct Put<'a> {
     servers: &'a ServerChannels,
     server: ServerId,
@@ -39,13 +46,13 @@ struct Put<'a> {
 }
 
 impl ServerChannels {
-    /// Stores a part, and returns when it is durable there. The result lets other servers fetch it as their `source`.
+    /// Stores a part, and returns when it is durable there.
     pub(super) async fn put(
         &self,
         server: ServerId,
         encoded: &Encoded,
         source: Option<PartSource>,
-    ) -> Result<Result<Option<PartSource>, PutFailure>, Refusal> {
+    ) -> Result<Result<Stored, PutFailure>, Refusal> {
         if self.env.buggify("chunk server passed over") {
             return Ok(Err(PutFailure::Unavailable));
         }
@@ -57,12 +64,12 @@ impl ServerChannels {
         while failures < FAILURES_MAX {
             let before = *put.arrived.get_mut();
             let reply = self.authorized(access, |capability| put.send(capability)).await?;
-            match reply.map(|reply| (reply.outcome(), reply.relay_capability)) {
-                Ok((PartOutcome::Done, capability)) => {
+            match reply.map(|reply| (reply.outcome(), reply)) {
+                Ok((PartOutcome::Done, PutPartReply { relay_capability, receipt, .. })) => {
                     self.change_table(|table, _| table.succeeded(server, None));
-                    return Ok(
-                        Ok(self.with_table(|table, _| table.source(server, encoded.part, capability))),
-                    );
+                    let source =
+                        self.with_table(|table, _| table.source(server, encoded.part, relay_capability));
+                    return Ok(Ok(Stored { source, receipt }));
                 }
                 Ok((PartOutcome::NoSpace, _)) => return Ok(Err(PutFailure::Full)),
                 Ok((PartOutcome::TooFewSources | PartOutcome::Mismatch, _)) if put.source.is_some() => {

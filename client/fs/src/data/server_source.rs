@@ -5,6 +5,7 @@ use crate::Session;
 use crate::error::ClientError;
 use futures::future::BoxFuture;
 use mooseng_core::capability::PartAccess;
+use mooseng_core::id::SliceId;
 use mooseng_core::setting::Drain;
 use std::sync::Arc;
 
@@ -45,5 +46,9 @@ impl Authorizer for Session {
 
     fn fetch(&self, access: PartAccess) -> BoxFuture<'_, Result<Option<u64>, ClientError>> {
         Box::pin(self.fetch_capability(access))
+    }
+
+    fn keep_receipt(&self, slice: SliceId, receipt: u64) {
+        self.proofs().keep_receipt(slice, receipt);
     }
 }

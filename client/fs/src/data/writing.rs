@@ -24,6 +24,11 @@ impl SliceStore {
         })
     }
 
+    /// Fetches the definitions of the classes soon.
+    pub(crate) fn request_refresh(&self) {
+        self.servers.request_refresh();
+    }
+
     /// Like [`Self::current_target`], but guesses. It serves estimates of space and sizes, and never a write.
     pub fn likely_target(&self, class: FileClass) -> SliceTarget {
         self.current_target(class).unwrap_or_else(|| class.plain().unwrap_or_default().into())

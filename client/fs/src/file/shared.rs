@@ -17,7 +17,7 @@ use mooseng_core::class::{CHUNK_BYTES, FileClass};
 use mooseng_core::env::Env;
 use mooseng_core::extent::{INLINE_BYTES_MAX, SIZE_MAX};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{AttrChange, Caller, Op};
+use mooseng_core::namespace::{Answer, AttrChange, Caller, Op, Query};
 use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::telemetry::{Family, Span};
 use mooseng_core::time::Instant;
@@ -89,6 +89,17 @@ struct SharedFileState {
     permits: BTreeMap<u64, MemoryPermit>,
     /// A timer will seal the open set after `dirty_age`.
     timer: bool,
+}
+
+impl MountContext {
+    /// Asks for a file's class, and for the definitions. An open file knows only the class that it was opened with.
+    pub(super) async fn fetch_class(&self, inode: InodeId) -> Option<FileClass> {
+        self.store.request_refresh();
+        match self.service.ask(&Query::GetAttr { inode }).await {
+            Ok(Answer::Attr(attr)) => Some(attr.class),
+            _ => None,
+        }
+    }
 }
 
 impl SharedFileState {
@@ -204,6 +215,10 @@ impl SharedFile {
 
     pub(super) fn class(&self) -> FileClass {
         self.lock().class
+    }
+
+    pub(super) fn set_class(&self, class: FileClass) {
+        self.lock().class = class;
     }
 
     /// Applies attributes from the metadata service. A stale size is ignored.

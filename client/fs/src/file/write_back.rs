@@ -80,7 +80,7 @@ impl SharedFile {
     async fn write_back(
         &self,
         number: u64,
-        class: FileClass,
+        mut class: FileClass,
         runs: &[Run],
         started: Instant,
     ) -> Result<Option<Size>, FileError> {
@@ -128,6 +128,10 @@ impl SharedFile {
                 return Ok(None);
             }
             probe!("a write set is stored again");
+            if error == FileError::Refused(Refusal::NotStored) {
+                class = self.mount.fetch_class(self.inode).await.unwrap_or(class);
+                self.set_class(class);
+            }
             assert!(!in_turn || self.with(|state| state.is_first(number)), "a set stays first until done");
             prepared = self.prepare(number, class, &packed).await;
         }
@@ -150,10 +154,8 @@ impl SharedFile {
             FileError::TimedOut { .. } | FileError::StoreFirst => false,
             // Its writer gets the error. Committed later, it could overwrite newer data or double an append.
             FileError::NoSpace { .. } => self.with(|state| state.is_write_through(number)),
-            FileError::SessionLost | FileError::Refused(Refusal::NotPending | Refusal::ServerRetired) => {
-                false
-            }
-            FileError::Refused(refusal) => *refusal != Refusal::TooManyPending,
+            FileError::SessionLost | FileError::Refused(Refusal::TooManyPending) => false,
+            FileError::Refused(refusal) => !refusal.asks_to_store_again(),
             FileError::Fenced | FileError::TooLarge | FileError::Io { .. } => true,
         };
         let has_time = env.clock().now() < started + config.operation_timeout;
@@ -323,9 +325,8 @@ fn loss_cause(error: &FileError, retried_for: Duration) -> LossCause {
         | FileError::NoSpace { .. }
         | FileError::SessionLost
         | FileError::StoreFirst
-        | FileError::Refused(Refusal::NotPending | Refusal::TooManyPending | Refusal::ServerRetired) => {
-            LossCause::GaveUp(retried_for)
-        }
+        | FileError::Refused(Refusal::TooManyPending) => LossCause::GaveUp(retried_for),
+        FileError::Refused(refusal) if refusal.asks_to_store_again() => LossCause::GaveUp(retried_for),
         FileError::Refused(_) | FileError::TooLarge | FileError::Io { .. } => LossCause::Unexpected,
     }
 }

@@ -153,6 +153,7 @@ impl<'a> LateCommit<'a> {
         let send = async |op| self.sessions.change_late(&Caller::ROOT, &op, late).await;
         let length = bytes.len() as u32;
         let mut is_inline = append.is_inline();
+        let mut class = file.class;
         loop {
             let slice = match send(Op::GrantSlices { inode, count: 1 }).await? {
                 Some(Ok(Answer::Slices { first, .. })) => first,
@@ -165,9 +166,9 @@ impl<'a> LateCommit<'a> {
             let files = self.sessions.open_files().ok_or_else(ClientError::queue_lost)?;
             let store = files.store();
             let stored = if is_inline {
-                store.inline_slice(slice, file.class, bytes.clone()).await
+                store.inline_slice(slice, class, bytes.clone()).await
             } else {
-                files.watch_write_back(inode, pin!(store.write_slice(slice, file.class, bytes.clone()))).await
+                files.watch_write_back(inode, pin!(store.write_slice(slice, class, bytes.clone()))).await
             };
             let extents = FileExtent { offset, length, slice, slice_offset: 0 }.moved(offset).collect();
             let terms = CommitTerms { clear_set_id, keeps_data: true, ..CommitTerms::default() };
@@ -183,9 +184,10 @@ impl<'a> LateCommit<'a> {
                 Err(ClientError::StoreFirst) | Ok(Some(Err(Refusal::Invalid))) if is_inline => {
                     is_inline = false
                 }
-                Err(ClientError::StoreFirst)
-                | Ok(Some(Err(Refusal::NotPending | Refusal::ServerRetired))) => {
+                Err(ClientError::StoreFirst) => sleep(&self.sessions.env, RETRY_PAUSE).await,
+                Ok(Some(Err(refusal))) if refusal.asks_to_store_again() => {
                     sleep(&self.sessions.env, RETRY_PAUSE).await;
+                    class = files.refresh_class(inode).await.unwrap_or(class);
                 }
                 result => return result,
             }

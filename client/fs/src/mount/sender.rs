@@ -114,7 +114,7 @@ impl Sender {
         let is_stranded = self.cache.with_queue(self.group, |queue| queue.is_stranded());
         let cause = match &result {
             Ok(reply) => match reply.answer.refusal {
-                Some(Refusal::NotPending | Refusal::ServerRetired) => Some(QueueError::NotStored),
+                Some(refusal) if refusal.asks_to_store_again() => Some(QueueError::NotStored),
                 Some(refusal) => Some(QueueError::Refused(refusal)),
                 None => is_stranded.then_some(QueueError::Failed),
             },

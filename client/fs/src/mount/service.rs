@@ -39,6 +39,10 @@ impl Authorizer for MountSessions {
     fn fetch(&self, access: PartAccess) -> BoxFuture<'_, Result<Option<u64>, ClientError>> {
         Box::pin(self.retry(move |session| async move { session.fetch_capability(access).await }))
     }
+
+    fn keep_receipt(&self, slice: SliceId, receipt: u64) {
+        self.proofs.keep_receipt(slice, receipt);
+    }
 }
 
 impl FileService for MountSessions {

@@ -10,10 +10,10 @@ use mooseng_core::delegation::LocalAction;
 use mooseng_core::export::Export;
 use mooseng_core::history::View;
 use mooseng_core::id::{InodeId, ServerId, SliceId};
-use mooseng_core::namespace::{Caller, Op};
+use mooseng_core::namespace::{Caller, NewSlice, Op};
 use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_net::convert::put_group;
-use mooseng_net::proto::exports::{ExportsClient, GetCapabilityRequest, Proofs};
+use mooseng_net::proto::exports::{ExportsClient, GetCapabilityRequest, Proofs, Tag};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -61,6 +61,7 @@ struct Tables {
     past: Recent<(View, InodeId)>,
     slices: Recent<SliceId>,
     capabilities: Recent<PartAccess>,
+    receipts: Recent<SliceId>,
 }
 
 #[derive(Default)]
@@ -83,6 +84,27 @@ impl ProofStore {
     /// The capability to try first. `None`: one must be requested.
     pub(crate) fn capability(&self, access: PartAccess) -> Option<u64> {
         if self.is_used() { self.lock().capabilities.get(access) } else { Some(0) }
+    }
+
+    pub(crate) fn keep_receipt(&self, slice: SliceId, receipt: u64) {
+        if self.is_used() {
+            let receipts = &mut self.lock().receipts;
+            receipts.age(SLICES_MAX, |_| false);
+            receipts.new.insert(slice, receipt);
+        }
+    }
+
+    /// The receipts of the slices that a change commits.
+    fn receipts(&self, op: &Op) -> Vec<Tag> {
+        let slices = match op {
+            Op::Commit { slices, .. } => Vec::from_iter(slices),
+            Op::Batch(batch) => Vec::from_iter(batch.appends().flat_map(|append| &append.slices)),
+            _ => Vec::new(),
+        };
+        let receipts = &mut self.lock().receipts;
+        let tag =
+            |info: &NewSlice| Some(Tag { id: info.slice.raw(), mac: receipts.get(info.slice)?, view: 0 });
+        slices.into_iter().filter_map(tag).collect()
     }
 
     /// The tags for a request.
@@ -127,7 +149,7 @@ impl ProofStore {
             _ => Vec::new(),
         };
         named.extend(op.inodes().into_iter().flatten().map(Tagged::File));
-        self.tags(named)
+        Some(Proofs { receipts: self.receipts(op), ..self.tags(named)? })
     }
 }
 
@@ -136,7 +158,7 @@ impl SessionShared {
     pub(super) fn keep_proofs(&self, proofs: Option<Proofs>) {
         let Some(proofs) = proofs else { return };
         self.proofs.is_used.store(true, Ordering::Relaxed);
-        let Tables { files, past, slices, capabilities } = &mut *self.proofs.lock();
+        let Tables { files, past, slices, capabilities, .. } = &mut *self.proofs.lock();
         // The kernel does not look up a file that is open, and a lookup of a cached one does not reach the leader.
         let is_cached =
             |inode| self.cache_owner.as_ref().is_some_and(|owner| owner.cache().attr(inode).is_some());

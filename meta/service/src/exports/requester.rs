@@ -27,6 +27,8 @@ pub struct Requester {
     /// The chunk server of a worker.
     pub(super) server: Option<ServerId>,
     pub(super) tags: BTreeMap<Tagged, u64>,
+    /// By the raw ID of each new slice.
+    pub(super) receipts: BTreeMap<u64, u64>,
     admitted: Mutex<Admitted>,
     verdicts: Mutex<Verdicts>,
     /// What the audit log gets for this request, without its outcome.
@@ -68,6 +70,11 @@ impl Requester {
             is_gateway: principal.role() == Role::Gateway,
             server: principal.server(),
             tags: proofs.into_iter().flat_map(Proofs::tags).collect(),
+            receipts: proofs
+                .iter()
+                .flat_map(|proofs| &proofs.receipts)
+                .map(|tag| (tag.id, tag.mac))
+                .collect(),
             admitted: Mutex::default(),
             verdicts: Mutex::default(),
             note: Mutex::default(),

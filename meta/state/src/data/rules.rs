@@ -86,13 +86,13 @@ fn check_parts(state: &State, info: &NewSlice) -> Result<(), Refusal> {
         probe!("a commit names a retired chunk server");
         return Err(Refusal::ServerRetired);
     }
-    if has_too_few_parts(info) { Err(Refusal::NoSpace) } else { Ok(()) }
-}
-
-/// Are too few parts durable to commit the slice? An inline slice needs none: its bytes are in the log.
-fn has_too_few_parts(info: &NewSlice) -> bool {
-    let durable = info.parts.iter().flatten().count();
-    !info.is_inline() && durable < usize::from(info.class.parts_to_commit())
+    match info.parts.iter().flatten().count() {
+        // Its bytes are in the log.
+        _ if info.is_inline() => Ok(()),
+        0 => Err(Refusal::NotStored),
+        durable if durable < usize::from(info.class.parts_to_commit()) => Err(Refusal::NoSpace),
+        _ => Ok(()),
+    }
 }
 
 fn may_commit(state: &State, session: SessionId, slice: SliceId) -> bool {

@@ -293,6 +293,8 @@ fn an_invalid_commit_is_refused() {
     }
     let short = NewSlice { parts: vec![server(1), None], ..info.clone() };
     assert_eq!(shard.commit(file, vec![short], vec![extent]), Err(Refusal::NoSpace));
+    let absent = NewSlice { parts: vec![None, None], ..info.clone() };
+    assert_eq!(shard.commit(file, vec![absent], vec![extent]), Err(Refusal::NotStored));
     let three: StorageClass = "copies=3".parse().unwrap();
     let deficit = NewSlice { class: three, parts: vec![server(1), None, server(2)], ..info };
     shard.commit(file, vec![deficit], vec![extent]).unwrap();
