@@ -46,6 +46,8 @@ pub struct ChunkServerConfig {
     /// Max concurrent uploads, and max bytes that they buffer in memory, for each disk.
     pub uploads_max: usize,
     pub upload_bytes_max: usize,
+    /// Max bytes of all unfinished uploads on a disk. No inventory lists them.
+    pub unsealed_bytes_max: u64,
     /// An upload that is idle for this long is discarded.
     pub upload_idle_max: Duration,
     /// The scrub rate, the pause between scrub passes, and the pause between checks for segments to compact.
@@ -90,6 +92,7 @@ impl ChunkServerConfig {
             process: ProcessConfig::default(),
             uploads_max: 4096,
             upload_bytes_max: 256 << 20,
+            unsealed_bytes_max: 2 << 30,
             upload_idle_max: Duration::from_secs(60),
             scrub_bytes_per_second: 16 << 20,
             scrub_pause: Duration::from_secs(3_600),

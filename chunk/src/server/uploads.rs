@@ -32,6 +32,7 @@ pub(super) struct Uploads {
     small_bytes_max: usize,
     uploads_max: usize,
     bytes_max: usize,
+    unsealed_bytes_max: u64,
     /// How many disks the process has.
     disks: Arc<AtomicUsize>,
     /// Bytes buffered in memory by all uploads.
@@ -41,6 +42,8 @@ pub(super) struct Uploads {
 
 struct UploadSlot {
     holder: PrincipalId,
+    /// The end of its last piece.
+    length: u64,
     /// The lock serializes puts.
     upload: Arc<AsyncMutex<UploadState>>,
     last_used: Instant,
@@ -77,6 +80,7 @@ impl Uploads {
             small_bytes_max: config.store.small_bytes_max as usize,
             uploads_max: config.uploads_max,
             bytes_max: config.upload_bytes_max,
+            unsealed_bytes_max: config.unsealed_bytes_max,
             disks,
             bytes: Arc::default(),
             parts: Mutex::default(),
@@ -91,15 +95,26 @@ impl Uploads {
         self.lock().len()
     }
 
+    /// Finds or starts the upload for a piece, if its sender has the share for that.
     fn slot(
         &self,
         part: PartId,
-        holder: PrincipalId,
+        piece: &UploadPiece,
         now: Instant,
     ) -> Result<Arc<AsyncMutex<UploadState>>, StoreError> {
         let mut parts = self.lock();
+        let (holder, known) = parts.get(&part).map_or((piece.sender, 0), |slot| (slot.holder, slot.length));
+        let length = known.max(u64::from(piece.offset) + piece.data.len() as u64);
+        let used = parts.values().map(|slot| slot.length).sum();
+        let own = parts.values().filter(|slot| slot.holder == holder).map(|slot| slot.length).sum();
+        if length - known
+            > plant!("unsealed-data-stay", share::left(own, used, self.unsealed_bytes_max), u64::MAX)
+        {
+            return Err(StoreError::Busy("too many bytes in unfinished uploads"));
+        }
         if let Some(slot) = parts.get_mut(&part) {
             plant!("active-upload-expires", slot.last_used = now, ());
+            slot.length = length;
             return Ok(slot.upload.clone());
         }
         let own = || parts.values().filter(|slot| slot.holder == holder).count();
@@ -114,7 +129,7 @@ impl Uploads {
             closed: false,
             bytes: self.bytes.clone(),
         }));
-        parts.insert(part, UploadSlot { holder, upload: upload.clone(), last_used: now });
+        parts.insert(part, UploadSlot { holder, length, upload: upload.clone(), last_used: now });
         Ok(upload)
     }
 
@@ -125,7 +140,7 @@ impl Uploads {
 
     /// Adds a run of bytes to the part's upload. Fails with `Conflict` if the run overlaps a different one.
     pub(super) async fn put(&self, part: PartId, piece: UploadPiece, now: Instant) -> Result<(), StoreError> {
-        let slot = self.slot(part, piece.sender, now)?;
+        let slot = self.slot(part, &piece, now)?;
         let mut state = slot.lock().await;
         self.add_piece(&mut state, piece).await
     }
@@ -190,7 +205,7 @@ impl Uploads {
         length: u32,
         check: ContentCheck,
     ) -> Result<Option<Sealed>, StoreError> {
-        let slot = self.slot(part, piece.sender, env.clock().now())?;
+        let slot = self.slot(part, &piece, env.clock().now())?;
         let mut state = slot.lock().await;
         self.add_piece(&mut state, piece).await?;
         let Some(sums) = state.incoming.complete(length) else { return Ok(None) };

@@ -4,9 +4,11 @@
 
 mod schedule;
 mod strays;
+mod uncommitted;
 
 pub use schedule::{Effort, Schedule};
 pub use strays::StrayQueue;
+pub use uncommitted::Uncommitted;
 
 use crate::batch::Batch;
 use crate::collect::is_deletable;

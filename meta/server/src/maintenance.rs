@@ -58,6 +58,8 @@ pub struct MaintenanceConfig {
     pub grace: Duration,
     /// Max parts listed per call.
     pub inventory_max: u32,
+    /// An export may keep this much on a disk without committing it, even if less is free. A mount buffers as much.
+    pub uncommitted_bytes_free: u64,
     /// Max time between two listings of a bucket.
     pub listing_rest_max: Duration,
     /// Max slices counted or compared with an inventory per round.
@@ -83,6 +85,7 @@ impl Default for MaintenanceConfig {
             garbage_max: 1_024,
             grace: Duration::from_secs(10),
             inventory_max: PARTS_MAX as u32,
+            uncommitted_bytes_free: 256 << 20,
             listing_rest_max: Duration::from_secs(7 * 24 * 3_600),
             slices_max: 20_000,
             repair_slices_max: 20_000,

@@ -141,6 +141,10 @@ fn dispatch(state: &mut State, (index, term): (u64, u64), command: &Command) -> 
         CommandKind::Classes(step) => state.apply_classes(step),
         CommandKind::Rebalance(change) => state.disks.apply_rebalance(&state.scalars, *change),
         CommandKind::ForgetSlices { slices } => maintenance::forget(state, slices),
+        CommandKind::AbandonSlices { slices } => {
+            slices.iter().for_each(|slice| state.data.take_pending(*slice));
+            Reply::Done
+        }
         CommandKind::MovePart { slice, index, source, target } => {
             maintenance::move_part(state, *slice, *index, *source, *target)
         }

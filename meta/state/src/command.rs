@@ -143,6 +143,10 @@ pub enum CommandKind {
     ForgetSlices {
         slices: Vec<SliceId>,
     },
+    /// Takes slices from their sessions, as far as they are still pending.
+    AbandonSlices {
+        slices: Vec<SliceId>,
+    },
     /// Records that a part of a live slice moved from `source` to `target`. `None` means no server.
     MovePart {
         slice: SliceId,

@@ -192,3 +192,21 @@ fn another_clusters_or_servers_disk_is_refused() {
         assert_eq!(refused.unwrap_err().to_string(), line);
     }
 }
+
+/// How many unfinished uploads of one leaf a writer gets, of 100.
+fn unsealed_leaves() -> usize {
+    let small = |server| ChunkServerConfig { unsealed_bytes_max: 18 * LEAF as u64, ..config(server) };
+    Fixture::with_config(1, 1, small).run(|caller| async move {
+        let mut admitted = 0;
+        for part in (1..=100).map(|number| part(number, 0)) {
+            admitted += usize::from(caller.put_run(1, part, 0, bytes(part, LEAF), None).await.is_ok());
+        }
+        admitted
+    })
+}
+
+#[test]
+fn a_writer_gets_only_its_share_of_unfinished_uploads() {
+    assert_eq!(unsealed_leaves(), 16);
+    assert_eq!(mooseng_core::plant::with_bug("unsealed-data-stay", unsealed_leaves), 100);
+}

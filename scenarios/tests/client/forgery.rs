@@ -7,10 +7,12 @@
 //! contents on all servers, and after a repair and a power failure. All reads that succeed must agree.
 
 use crate::chunk::listing;
-use crate::cluster::{add_chunk_servers, add_idle_node, add_metadata_servers, metadata_addresses};
+use crate::cluster::{add_chunk_servers, add_idle_node, add_tuned_metadata_servers, metadata_addresses};
 use bytes::Bytes;
 use mooseng_client::data::{Authorizer, SliceRange, SliceStore, SliceStoreConfig};
 use mooseng_client::file::FileService;
+use mooseng_client::mount::{AccessMode, Mount, MountConfig, NewFile, WriteMode};
+use mooseng_client::write_behind::WriteBehind;
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::capability::{PartAccess, PartRight};
 use mooseng_core::checksum::{encode_checksums, leaves};
@@ -19,10 +21,14 @@ use mooseng_core::env::{Body, Env, sleep};
 use mooseng_core::erasure::{Codec, Layout, codec};
 use mooseng_core::export::{Export, ExportRule, Squash};
 use mooseng_core::id::{InodeId, PartId, ServerId, SliceId};
-use mooseng_core::namespace::{Answer, Attr, CommitTerms, FileExtent, Name, Op, Query, Refusal, SliceInfo};
+use mooseng_core::namespace::{
+    Answer, Attr, Caller, CommitTerms, FileExtent, Name, Op, Query, Refusal, SliceInfo,
+};
 use mooseng_core::plant::with_bug;
 use mooseng_net::hosts::LeaderRoute;
-use mooseng_net::proto::chunk::{ChunkClient, PartOutcome, PartSource, PutPartRequest, ReadPartRequest};
+use mooseng_net::proto::chunk::{
+    ChunkClient, ChunkStatusRequest, PartOutcome, PartSource, PutPartRequest, ReadPartRequest,
+};
 use mooseng_net::proto::exports::{ExportsClient, GrantExportRequest};
 use mooseng_net::rpc::{CallError, ChannelConfig, Channels, Code};
 use mooseng_sim_machine::{Control, Fault, MachineConfig, NodeId, Sim, Simulated};
@@ -322,7 +328,7 @@ async fn abuse_relay(env: Env) {
 
 fn cluster() -> (Sim, NodeId) {
     let mut sim = Sim::new(1, MachineConfig::calm());
-    add_metadata_servers(&mut sim);
+    add_tuned_metadata_servers(&mut sim, |config| config.maintenance.uncommitted_bytes_free = 1 << 20);
     add_chunk_servers(&mut sim, &metadata_addresses());
     let node = add_idle_node(&mut sim, "client");
     (sim, node)
@@ -383,4 +389,69 @@ fn an_export_commits_only_what_it_has_stored_in_the_class_of_the_file() {
     assert_eq!(committed_attacks(), [Attack::Late].into());
     assert!(with_bug("commit-needs-no-receipts", committed_attacks).contains(&Attack::Absent));
     assert!(with_bug("commit-chooses-any-class", committed_attacks).contains(&Attack::OwnClass));
+}
+
+/// The parts that a disk keeps of an export's uncommitted slices: with free space, and without.
+fn uncommitted_parts() -> [u64; 2] {
+    let (mut sim, node) = cluster();
+    let env = sim.env(node);
+    let control = sim.control().clone();
+    let story = async move {
+        let tenant = Client::with_export(&env).await;
+        let file = tenant.create("file".into()).await.inode;
+        let layout = Layout::new("copies=1".parse().unwrap(), 500_000);
+        for slice in <dyn FileService>::grant(&tenant.session, file, 3).await.unwrap() {
+            tenant.session.fetch(to_write(slice, 1)).await.unwrap().unwrap();
+            tenant.upload(Attack::Late, slice, layout).await;
+        }
+        let disk =
+            ChunkClient::new(Channels::new(env.clone(), ChannelConfig::default()).to(&listing(1).address));
+        let parts_later = async || {
+            sleep(&env, Duration::from_secs(20)).await;
+            disk.status(&ChunkStatusRequest { server: 1 }, env.clock().now() + CALL_MAX).await.unwrap().parts
+        };
+        let with_space = parts_later().await;
+        control
+            .apply(&Fault::DiskFull { node: "chunk-1".into(), free_bytes: 1 << 20, for_ms: None })
+            .unwrap();
+        [with_space, parts_later().await]
+    };
+    sim.run(node, Duration::from_secs(900), story).expect("the story ends")
+}
+
+#[test]
+fn uncommitted_data_give_way_on_a_full_disk() {
+    assert_eq!(uncommitted_parts(), [3, 0]);
+    assert_eq!(with_bug("uncommitted-data-stay", uncommitted_parts), [3, 3]);
+}
+
+#[test]
+fn an_honest_export_goes_on_writing_when_the_class_of_an_open_file_changes() {
+    for write_behind in [WriteBehind::Off, WriteBehind::On] {
+        let (mut sim, node) = cluster();
+        let env = sim.env(node);
+        let story = async move {
+            let operator = Client::new(env.clone()).await;
+            let tenant = Client::with_export(&env).await;
+            let config = MountConfig::new(SessionConfig::new(metadata_addresses()));
+            let mount = Box::pin(Mount::open(&tenant.env, config)).await.unwrap();
+            mount.set_write_behind(write_behind);
+            let file = NewFile::plain(InodeId::ROOT, Name::new("file").unwrap());
+            let mode = AccessMode { write: true, ..AccessMode::default() };
+            let (Attr { inode, .. }, handle) =
+                Box::pin(mount.create(&Caller::ROOT, file, mode)).await.unwrap();
+            for (offset, class) in (0..).step_by(200_000).zip(["copies=2", "copies=3", "ec=2+2"]) {
+                mount.sync().await.unwrap();
+                let class = class.parse().unwrap();
+                operator.change(Op::SetClass { inode, class }).await;
+                Box::pin(mount.write(handle, offset, &vec![7; 200_000], WriteMode::default())).await.unwrap();
+                Box::pin(mount.fsync(handle)).await.unwrap();
+                let map = operator.session.query(&Query::Map { inode, offset, length: 1 }).await.unwrap();
+                assert!(
+                    matches!(map.outcome, Ok(Answer::Map { slices, .. }) if slices[0].format.class == class)
+                );
+            }
+        };
+        sim.run(node, Duration::from_secs(900), story).expect("the story ends");
+    }
 }

@@ -6,25 +6,31 @@ use super::{BUSY_PAUSE, MaintenanceRound, name};
 use mooseng_core::env::sleep;
 use mooseng_core::id::{PartId, ServerId, Slot};
 use mooseng_core::probe;
-use mooseng_meta_maintenance::inventory::{self, Effort, InventoryPage, ListedPart};
+use mooseng_meta_maintenance::inventory::{self, Effort, InventoryPage, ListedPart, Uncommitted};
 use mooseng_meta_state::State;
+use mooseng_meta_state::command::CommandKind;
 use mooseng_net::convert::{self, PARTS_MAX};
 use mooseng_net::proto::chunk::{
-    InventoryReply, InventoryRequest, PartOutcome, ReportBadRequest, SummarizeRequest,
+    InventoryReply, InventoryRequest, PartEntry, PartOutcome, ReportBadRequest, SummarizeRequest,
 };
+use mooseng_net::proto::metadata::Limit;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Max pages of one comparison. A hostile server's inventory may never end.
 const PAGES_MAX: u32 = 1 << 17;
 
+fn listed_id(entry: &PartEntry) -> Option<PartId> {
+    let slice = convert::slice("inventory.slice", entry.slice).ok()?;
+    Some(PartId { slice, index: convert::part_index("inventory.index", entry.index).ok()? })
+}
+
 /// The parts of a reply, without those with invalid ids.
 pub(crate) fn listed_parts(state: &State, reply: &InventoryReply) -> Vec<ListedPart> {
     let parts = reply.parts.iter().take(PARTS_MAX).filter_map(|entry| {
-        let slice = convert::slice("inventory.slice", entry.slice).ok()?;
-        let part = PartId { slice, index: convert::part_index("inventory.index", entry.index).ok()? };
+        let part = listed_id(entry)?;
         // The listing of a bucket has no content IDs.
-        let is_object = state.data.live().get(&slice).is_some_and(|live| live.format().in_bucket);
+        let is_object = state.data.live().get(&part.slice).is_some_and(|live| live.format().in_bucket);
         let damaged = entry.damaged
             || inventory::has_wrong_length(state, part, entry.length)
             || (!is_object && inventory::has_wrong_content(state, part, &entry.content_id));
@@ -43,6 +49,7 @@ async fn compare(
     let slots = leadership.round_on(state).slots_to_list(server).await?;
     let env = &leadership.server.env;
     let order = inventory::listing_order(slots, &mut env.rng("inventory", env.clock().now().as_nanos()));
+    let mut uncommitted = Uncommitted::default();
     for slot in order {
         let mut after = None;
         while effort.pages < PAGES_MAX {
@@ -58,6 +65,7 @@ async fn compare(
             let parts = listed_parts(&round.state, &reply);
             let page = InventoryPage { server, slot, after, parts, complete: reply.complete };
             let next = round.handle_page(page, reply.mark?.incarnation, effort).await;
+            round.limit_uncommitted(server, &reply, next, &mut uncommitted).await;
             if next <= after {
                 break;
             }
@@ -132,6 +140,32 @@ impl MaintenanceRound<'_> {
         }
         self.verify_parts(server, &suspect).await;
         self.adopt_strays(server, &found.strays).await.or(found.next)
+    }
+
+    /// Counts the uncommitted parts of a reply up to `end`, and takes them from an export that has too many.
+    async fn limit_uncommitted(
+        &self,
+        server: ServerId,
+        reply: &InventoryReply,
+        end: Option<PartId>,
+        uncommitted: &mut Uncommitted,
+    ) {
+        for entry in &reply.parts {
+            if let Some(part) = listed_id(entry).filter(|part| end.is_none_or(|end| *part <= end)) {
+                uncommitted.add(&self.state, part.slice, entry.length);
+            }
+        }
+        let config = &self.server.config.maintenance;
+        let free = self.tables.with_registry(|registry| registry.space(server).free);
+        for (owner, slices) in uncommitted.take_excess(free.max(config.uncommitted_bytes_free)) {
+            if let Some(export) = self.state.exports.get(owner) {
+                self.server.notes.note_refusal(&export.principal, None, Limit::Uncommitted);
+            }
+            for slices in slices.chunks(config.garbage_max) {
+                // After a failure, the next comparison finds them again.
+                let _ = self.handle.propose(CommandKind::AbandonSlices { slices: slices.to_vec() }).await;
+            }
+        }
     }
 
     /// Verifies parts that were damaged before the server restarted. If time runs out, a later

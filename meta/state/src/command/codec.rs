@@ -45,6 +45,7 @@ fields!(enum CommandKind {
     26 => Keys(command),
     27 => Classes(command),
     28 => Chain(report),
+    29 => AbandonSlices { slices },
 } where CommandKind::is_valid);
 
 /// An operation has the same protobuf message in the log as in a call.
