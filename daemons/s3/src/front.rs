@@ -12,6 +12,7 @@ use hyper::header::{CONNECTION, CONTENT_RANGE, EXPECT, HeaderValue};
 use hyper::{Request, Response, StatusCode};
 use mooseng_core::random::Rng;
 use mooseng_machine::RealEnv;
+use mooseng_net::proto::metadata::TenantLimit;
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::config::{S3Config, StaticConfigProvider};
@@ -180,10 +181,10 @@ impl S3Access for Admission {
         screening::check_parameters(context.s3_op().name(), context.uri())?;
         links::check_operation(context.s3_op().name(), context.uri())?;
         if !exchange.peer.admit(&key.connections) {
-            return Err(self.keys.slow_down(&key, "connections"));
+            return Err(self.keys.slow_down(&key, TenantLimit::S3Connections));
         }
         let reservation = timeout(self.timeout, key.memory.reserve(REQUEST_MIB)).await;
-        let reservation = reservation.map_err(|_| self.keys.slow_down(&key, "memory"))?;
+        let reservation = reservation.map_err(|_| self.keys.slow_down(&key, TenantLimit::S3Memory))?;
         let lease = self.keys.lease(&key).await?;
         let mut state = exchange.state();
         state.reservation = Some(reservation);

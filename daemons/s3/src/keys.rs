@@ -9,6 +9,7 @@ use mooseng_fs::Connection;
 use mooseng_fs::broker::{Broker, BrokeredExport};
 use mooseng_machine::LogLevel;
 use mooseng_net::hosts::LeaderError;
+use mooseng_net::proto::metadata::TenantLimit;
 use mooseng_objects::{Config, Objects};
 use rustix::process::{Resource, getrlimit};
 use s3s::{S3Error, S3Result, StdError, s3_error};
@@ -96,8 +97,14 @@ impl Keys {
         list.keys.get(access_key).cloned().ok_or_else(unknown)
     }
 
-    /// The error for a key at a limit. The log tells the operator which key that is.
-    pub(crate) fn slow_down(&self, key: &Key, resource: &str) -> S3Error {
+    /// The error for a key at a limit. This log, `status` and the audit log tell the operator which key that is.
+    pub(crate) fn slow_down(&self, key: &Key, limit: TenantLimit) -> S3Error {
+        if let Ok(mount) = key.mount.try_lock()
+            && let Some((lease, _)) = &*mount
+        {
+            lease.objects.mount().report_refusal(limit, None);
+        }
+        let resource = if limit == TenantLimit::S3Memory { "memory" } else { "connections" };
         let mut warned = key.warned.lock();
         if warned.is_none_or(|last| last.elapsed() > WARNING_INTERVAL) {
             *warned = Some(Instant::now());

@@ -16,12 +16,13 @@ use futures::channel::mpsc;
 use mooseng_core::checksum::crc32c;
 use mooseng_core::env::{DiskError, Env, OpenMode, sleep};
 use mooseng_core::id::{ServerId, SessionId};
-use mooseng_core::identity::Role;
+use mooseng_core::identity::{Principal, Role};
 use mooseng_core::namespace::{Outcome, Refusal};
 use mooseng_core::random::Rng;
 use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_meta_service::exports::Requester;
 use mooseng_net::proto::audit::{AuditNote, NoteKind, NotePage, NotePosition, NotesRequest};
+use mooseng_net::proto::metadata::TenantLimit;
 use mooseng_net::rpc::Call;
 use ring::NoteRing;
 use std::sync::Arc;
@@ -127,8 +128,22 @@ impl Notes {
         if let (Some(who), &Err(refusal)) = (&call.who, outcome)
             && (refusal.is_over_quota() || refusal == Refusal::TooManyLocks)
         {
-            lock(&self.limits).add(&who.principal, refusal, uid, self.env.clock().now());
+            lock(&self.limits).add(&who.principal, refusal.to_string(), uid, self.env.clock().now());
         }
+    }
+
+    /// Notes for `status` and the audit log that a tenant has met a limit of which no log has a trace.
+    pub(crate) fn note_refusal(&self, principal: &Principal, uid: Option<u32>, limit: TenantLimit) {
+        let Some((action, why)) = limits::describe(limit) else { return };
+        lock(&self.limits).add(principal, why.to_owned(), uid, self.env.clock().now());
+        self.note(AuditNote {
+            kind: NoteKind::Denied.into(),
+            principal: principal.to_string(),
+            action: action.to_owned(),
+            error: why.to_owned(),
+            uid,
+            ..AuditNote::default()
+        });
     }
 
     pub(crate) fn limited_tenants(&self) -> Vec<String> {

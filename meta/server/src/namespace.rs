@@ -136,6 +136,9 @@ impl MetadataService {
         if let Some(info) = info
             && let Ok(group) = self.server.group()
         {
+            if let Some(who) = &call.who {
+                self.server.notes.note_refusal(&who.principal, info.refused_uid, info.refused_for());
+            }
             group.describe_client(
                 session,
                 ClientRecord::new(call.peer, call.who.map(|who| who.principal), &info),

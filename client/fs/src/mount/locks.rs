@@ -20,6 +20,7 @@ use mooseng_core::namespace::{
 use mooseng_core::share::{Holders, Tenant};
 use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::{plant, probe};
+use mooseng_net::proto::metadata::TenantLimit;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -238,6 +239,7 @@ impl MountLocks {
             let grows = set_range(&before, change.range, change.to).len() > before.len();
             let done = loop {
                 if grows && !locks.has_share(change.inode, held.tenant) {
+                    locks.sessions.report_refusal(TenantLimit::Locks, Some(held.tenant.uid));
                     break Err(Refusal::TooManyLocks.into());
                 }
                 match locks.execute(&held, change).await {

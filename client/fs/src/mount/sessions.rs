@@ -84,6 +84,8 @@ pub(super) struct MountSessions {
     pub(super) lost: AtomicU64,
     pub(super) is_stalled: Arc<AtomicBool>,
     is_abandoned: AtomicBool,
+    /// When the next refusal may be reported.
+    pub(super) next_report: mooseng_core::sync::Mutex<Instant>,
     takeover: mooseng_core::sync::Mutex<Takeover>,
     quota_retries: mooseng_core::sync::Mutex<QuotaRetries>,
     cache: Option<Cache>,
@@ -113,6 +115,7 @@ impl MountSessions {
             current: Mutex::new(Current { session, takeover_queries: Vec::new(), evicted: false }),
             lost: AtomicU64::new(0),
             is_abandoned: AtomicBool::new(false),
+            next_report: mooseng_core::sync::Mutex::default(),
             takeover: mooseng_core::sync::Mutex::default(),
             quota_retries: mooseng_core::sync::Mutex::default(),
             cache,

@@ -54,6 +54,18 @@ impl Session {
     pub(crate) async fn describe(&self) -> Result<(), ClientError> {
         self.shared.send_description(self.shared.description()).await
     }
+
+    /// Sends the description, with a user whom the client has refused. `uid` is not squashed yet.
+    pub(crate) async fn report_refusal(
+        &self,
+        limit: wire::TenantLimit,
+        uid: Option<u32>,
+    ) -> Result<(), ClientError> {
+        let mut client = self.shared.description().unwrap_or_default();
+        client.set_refused_for(limit);
+        client.refused_uid = uid.map(|uid| self.export().map_or(uid, |export| export.rule.squash_uid(uid)));
+        self.shared.send_description(Some(client)).await
+    }
 }
 
 impl SessionShared {

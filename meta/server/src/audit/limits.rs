@@ -1,8 +1,8 @@
 //! Remembers which tenants have met a limit lately. It has no text that a client has chosen. Pure.
 
 use mooseng_core::identity::Principal;
-use mooseng_core::namespace::Refusal;
 use mooseng_core::time::Instant;
+use mooseng_net::proto::metadata::TenantLimit;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ const LISTED_MAX: usize = 16;
 
 /// The last user of each principal at each limit, if the request has named one.
 #[derive(Default)]
-pub(super) struct Limits(BTreeMap<(Principal, Refusal), (Option<u32>, Instant)>);
+pub(super) struct Limits(BTreeMap<(Principal, String), (Option<u32>, Instant)>);
 
 impl Limits {
-    pub(super) fn add(&mut self, principal: &Principal, refusal: Refusal, uid: Option<u32>, now: Instant) {
-        if self.0.insert((principal.clone(), refusal), (uid, now)).is_none() {
+    pub(super) fn add(&mut self, principal: &Principal, why: String, uid: Option<u32>, now: Instant) {
+        if self.0.insert((principal.clone(), why), (uid, now)).is_none() {
             self.0.retain(|_, (_, at)| now < *at + SHOWN_FOR);
         }
     }
@@ -30,6 +30,18 @@ impl Limits {
     }
 }
 
+/// The action that a limit refuses, and the reason.
+pub(super) fn describe(limit: TenantLimit) -> Option<(&'static str, &'static str)> {
+    Some(match limit {
+        TenantLimit::Unspecified => return None,
+        TenantLimit::Locks => ("lock", "too many locks on its mount"),
+        TenantLimit::OpenFiles => ("open", "too many open files on its mount"),
+        TenantLimit::S3Memory => ("request", "it has its share of an S3 server's memory"),
+        TenantLimit::S3Connections => ("request", "it has its share of an S3 server's connections"),
+        TenantLimit::Uncommitted => ("write", "too much uncommitted data on a disk"),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -37,8 +49,8 @@ mod tests {
     #[test]
     fn a_refusal_is_shown_for_ten_minutes() {
         let mut limits = Limits::default();
-        limits.add(&"mount/anna.1".parse().unwrap(), Refusal::QuotaExceeded, Some(7), Instant::ZERO);
-        let line = "user 7 of mount/anna.1 was refused: the quota of a directory is exceeded";
+        limits.add(&"mount/anna.1".parse().unwrap(), "too many locks".into(), Some(7), Instant::ZERO);
+        let line = "user 7 of mount/anna.1 was refused: too many locks";
         assert_eq!(limits.lines(Instant::ZERO + SHOWN_FOR / 2), [line]);
         assert!(limits.lines(Instant::ZERO + SHOWN_FOR).is_empty());
     }

@@ -13,7 +13,7 @@ use mooseng_net::convert::{self, PARTS_MAX};
 use mooseng_net::proto::chunk::{
     InventoryReply, InventoryRequest, PartEntry, PartOutcome, ReportBadRequest, SummarizeRequest,
 };
-use mooseng_net::proto::metadata::Limit;
+use mooseng_net::proto::metadata::TenantLimit;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -159,7 +159,7 @@ impl MaintenanceRound<'_> {
         let free = self.tables.with_registry(|registry| registry.space(server).free);
         for (owner, slices) in uncommitted.take_excess(free.max(config.uncommitted_bytes_free)) {
             if let Some(export) = self.state.exports.get(owner) {
-                self.server.notes.note_refusal(&export.principal, None, Limit::Uncommitted);
+                self.server.notes.note_refusal(&export.principal, None, TenantLimit::Uncommitted);
             }
             for slices in slices.chunks(config.garbage_max) {
                 // After a failure, the next comparison finds them again.

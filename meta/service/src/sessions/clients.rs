@@ -74,6 +74,7 @@ impl ClientRecord {
                 is_stalled: info.is_stalled,
                 lost_and_found,
                 open_files: open_files.as_ref().map(OpenFiles::without_lists),
+                ..ClientInfo::default()
             },
             open_files: open_files
                 .clone()
