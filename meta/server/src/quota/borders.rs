@@ -13,6 +13,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const PAUSE: Duration = Duration::from_millis(250);
+/// A round visits all ancestors of each changed directory, on every replica. The next round waits this long for each.
+/// So a very deep tree delays the totals of its group, but takes only a few percent of the group's time.
+const PAUSE_PER_STEP: Duration = Duration::from_micros(100);
 /// Max directories in a log entry, and an upper bound on the bytes of each.
 const PAGE_MAX: usize = 256;
 const DIRECTORY_BYTES: usize = 256;
@@ -29,6 +32,11 @@ pub(super) enum RoundPhase {
         applied: u64,
         version: u64,
     },
+}
+
+/// The time by which the usual pause is too short for a round of this many steps.
+fn rest_after(steps: usize) -> Option<Duration> {
+    (PAUSE_PER_STEP * u32::try_from(steps).unwrap_or(u32::MAX)).checked_sub(PAUSE)
 }
 
 pub(crate) async fn run(quotas: Quotas) {
@@ -71,8 +79,8 @@ impl Quotas {
             return;
         }
         let count_max = self.page_max() as u32;
-        let command =
-            state.needs_border_round(version).then_some(BorderCommand::Round { version, count_max });
+        let steps = state.border_round_steps(version);
+        let command = steps.map(|_| BorderCommand::Round { version, count_max });
         let unannounced = state.quotas.unannounced_quota();
         if command.is_none() && unannounced.is_none() && state.quotas.batch_slots().next().is_none() {
             tables.claims().round = idle;
@@ -90,6 +98,9 @@ impl Quotas {
             };
             // The next round repeats what has failed.
             let _ = join(quotas.send_differences(group, command), announce).await;
+            if let Some(rest) = steps.and_then(rest_after) {
+                sleep(&quotas.env, rest).await;
+            }
             quotas.tables(group).claims().round = RoundPhase::Due;
         });
     }

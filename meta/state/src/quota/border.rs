@@ -316,18 +316,15 @@ impl State {
         }
     }
 
-    /// Would a round change anything that another group needs?
-    pub fn needs_border_round(&self, version: u64) -> bool {
-        let reaches_border = || {
-            self.quotas
-                .pending_sums(hierarchy!(self))
-                .iter()
-                .any(|(at, sum)| !sum.is_zero() && !self.layout.owns(*at))
-        };
-        version > self.quotas.version()
+    /// How many directories a round would visit. `None` if it would change nothing that another group needs.
+    pub fn border_round_steps(&self, version: u64) -> Option<usize> {
+        let is_single = self.layout.slot_table().is_single();
+        let sums = if is_single { Vec::new() } else { self.quotas.pending_sums(hierarchy!(self)) };
+        let is_needed = version > self.quotas.version()
             || self.has_sendable_differences()
             || !self.ending_allowances().is_empty()
-            || !self.layout.slot_table().is_single() && reaches_border()
+            || sums.iter().any(|(at, sum)| !sum.is_zero() && !self.layout.owns(*at));
+        is_needed.then_some(sums.len())
     }
 
     pub fn has_sendable_differences(&self) -> bool {

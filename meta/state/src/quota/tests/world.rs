@@ -267,7 +267,7 @@ impl World {
             self.log(group, BorderCommand::Announced { index });
         }
         let version = self.states[0].quotas.version();
-        if self.states[group].needs_border_round(version) {
+        if self.states[group].border_round_steps(version).is_some() {
             self.log(group, BorderCommand::Round { version, count_max: PAGE });
         }
         self.send(group);
