@@ -230,6 +230,12 @@ impl Oracle {
     }
 
     pub(super) fn changed(&mut self, sent: Sent, op: &Op, outcome: &Outcome) {
+        if let Op::Commit { slices, .. } = op {
+            let is_stored = slices.iter().all(|info| info.is_inline() || info.digest.is_some());
+            self.require(is_stored || outcome.is_err(), || {
+                format!("parts that do not exist are committed: {op:?}")
+            });
+        }
         if sent.client != Client::Worker {
             let mut named = Vec::new();
             op.clone().map(|inode| named.push(inode));

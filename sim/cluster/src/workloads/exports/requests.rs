@@ -147,6 +147,13 @@ impl Draw<'_> {
         }
     }
 
+    /// A slice with parts that no chunk server has.
+    fn unstored(&self, slice: SliceId) -> SliceInfo {
+        let servers = self.known.roster.chunk_servers().into_iter().map(|server| Some(server.id));
+        let parts = servers.chain(std::iter::repeat(None)).take(2).collect();
+        SliceInfo::stored(slice, StorageClass::default(), 1, parts)
+    }
+
     fn data_op(&mut self, inode: InodeId) -> Op {
         let slice = self.slice(inode);
         let stored = SliceInfo::stored(slice, StorageClass::default(), 1, Vec::new());
@@ -157,7 +164,7 @@ impl Draw<'_> {
             0..=2 => Op::GrantSlices { inode, count: 2 },
             3..=5 => Op::Commit {
                 inode,
-                slices: vec![new],
+                slices: vec![if self.rng.below(2) == 0 { new } else { self.unstored(slice) }],
                 extents,
                 mtime: WallTime(1),
                 terms: CommitTerms::default(),
