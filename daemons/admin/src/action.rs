@@ -11,19 +11,12 @@ use serde::Serialize;
 use serde_json::Value;
 use std::fmt::Display;
 use std::time::Duration;
+use utoipa::ToSchema;
 use utoipa::openapi::{RefOr, Schema};
-use utoipa::{PartialSchema, ToSchema};
 
 /// Max items of a stream in a reply of the REST API, and the time after which it ends anyway.
 const PAGE_ITEMS_MAX: usize = 2_000;
 const PAGE_TIME_MAX: Duration = Duration::from_secs(15);
-
-/// The fields are the arguments, and their comments are the help.
-pub(crate) trait Action: Args + 'static {
-    type Reply: Serialize + ToSchema;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Self::Reply>>;
-}
 
 /// A reply, and how a terminal shows it.
 pub struct Outcome<R> {
@@ -125,49 +118,52 @@ pub enum Effect {
 
 pub type Schemas = Vec<(String, RefOr<Schema>)>;
 
+type Runner =
+    dyn for<'a> Fn(&'a Admin, &'a ArgMatches) -> LocalBoxFuture<'a, Result<Outcome<Value>>> + Send + Sync;
+
 /// An action without its types.
 pub struct Entry {
     /// The words of its command, which are also those of its route.
     pub name: &'static str,
     pub effect: Effect,
     pub command: fn() -> Command,
-    pub run: for<'a> fn(&'a Admin, &'a ArgMatches) -> LocalBoxFuture<'a, Result<Outcome<Value>>>,
+    pub run: Box<Runner>,
     /// Returns the schema of the reply, and adds those to which it refers.
     pub schema: fn(&mut Schemas) -> RefOr<Schema>,
 }
 
-pub(crate) const fn entry<A: Action>(name: &'static str, effect: Effect) -> Entry {
-    Entry { name, effect, command: command::<A>, run: run::<A>, schema: schema::<A> }
+/// The fields of `A` are the arguments, and their comments are the help. `R` is the reply.
+pub(crate) fn entry<A: Args + 'static, R: Serialize + ToSchema + 'static>(
+    name: &'static str,
+    effect: Effect,
+    action: impl AsyncFn(&Admin, A) -> Result<Outcome<R>> + Copy + Send + Sync + 'static,
+) -> Entry {
+    let run: Box<Runner> = Box::new(move |admin, matches| run(action, admin, matches).boxed_local());
+    Entry { name, effect, command: || A::augment_args(Command::new("")), run, schema: schema::<R> }
 }
 
-fn command<A: Action>() -> Command {
-    A::augment_args(Command::new(""))
-}
-
-fn run<'a, A: Action>(
-    admin: &'a Admin,
-    matches: &'a ArgMatches,
-) -> LocalBoxFuture<'a, Result<Outcome<Value>>> {
-    let running = async move {
-        let action = A::from_arg_matches(matches).map_err(|error| AdminError::Usage(error.to_string()))?;
-        let result = action.run(admin).await;
-        admin.close().await;
-        match result {
-            Ok(Outcome { reply, lines, exit_code, problem, is_printed }) => {
-                Ok(Outcome { reply: to_json(&reply), lines, exit_code, problem, is_printed })
-            }
-            Err(AdminError::DryRun(effect)) => {
-                Ok(Outcome::line(to_json(&DryRun { effect: effect.clone() }), effect))
-            }
-            Err(error) => Err(error),
+async fn run<A: Args, R: Serialize>(
+    action: impl AsyncFn(&Admin, A) -> Result<Outcome<R>>,
+    admin: &Admin,
+    matches: &ArgMatches,
+) -> Result<Outcome<Value>> {
+    let options = A::from_arg_matches(matches).map_err(|error| AdminError::Usage(error.to_string()))?;
+    let result = action(admin, options).await;
+    admin.close().await;
+    match result {
+        Ok(Outcome { reply, lines, exit_code, problem, is_printed }) => {
+            Ok(Outcome { reply: to_json(&reply), lines, exit_code, problem, is_printed })
         }
-    };
-    running.boxed_local()
+        Err(AdminError::DryRun(effect)) => {
+            Ok(Outcome::line(to_json(&DryRun { effect: effect.clone() }), effect))
+        }
+        Err(error) => Err(error),
+    }
 }
 
-fn schema<A: Action>(schemas: &mut Schemas) -> RefOr<Schema> {
-    A::Reply::schemas(schemas);
-    A::Reply::schema()
+fn schema<R: ToSchema>(schemas: &mut Schemas) -> RefOr<Schema> {
+    R::schemas(schemas);
+    R::schema()
 }
 
 /// Clap's message without its tips and usage text.

@@ -1,6 +1,6 @@
 //! `mooseng security ca show`. A rotation also renews a credential on this computer, so it is no action.
 
-use crate::action::{Action, Outcome};
+use crate::action::Outcome;
 use crate::actions::host::hosts::call_hosts;
 use crate::ca::{Rotation, awaited, step};
 use crate::context::Admin;
@@ -14,14 +14,10 @@ use mooseng_net::proto::hosts::{RotationStatusReply, RotationStatusRequest};
 #[derive(Args)]
 pub struct CaShow {}
 
-impl Action for CaShow {
-    type Reply = Rotation;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Rotation>> {
-        let status = status(&mut admin.leader()).await?;
-        let lines = vec![format!("CA {}", to_hex(&status.fingerprint)), step(&status).to_string()];
-        Ok(Outcome::new(Rotation::of(&status), [lines, awaited(&status)].concat()))
-    }
+pub(crate) async fn show(admin: &Admin, _: CaShow) -> Result<Outcome<Rotation>> {
+    let status = status(&mut admin.leader()).await?;
+    let lines = vec![format!("CA {}", to_hex(&status.fingerprint)), step(&status).to_string()];
+    Ok(Outcome::new(Rotation::of(&status), [lines, awaited(&status)].concat()))
 }
 
 pub async fn status(leader: &mut Leader) -> Result<RotationStatusReply> {

@@ -1,6 +1,6 @@
 //! `mooseng backup ls`. The other verbs read or write a file on this computer.
 
-use crate::action::{Action, Outcome};
+use crate::action::Outcome;
 use crate::actions::host::chunk_servers::report;
 use crate::context::Admin;
 use crate::error::Result;
@@ -15,36 +15,32 @@ use utoipa::ToSchema;
 #[derive(Args)]
 pub struct BackupLs {}
 
-impl Action for BackupLs {
-    type Reply = HeldBackups;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<HeldBackups>> {
-        let report = report(&mut admin.leader()).await?;
-        let held_bytes = report.backup.unwrap_or_default().held_bytes;
-        let silent = silent_groups(&report.silent_groups);
-        let backups = report
-            .held_backups
-            .iter()
-            .map(|backup| HeldBackup { number: backup.index, time: utc(WallTime(backup.time)) });
-        let reply =
-            HeldBackups { backups: backups.collect(), held_bytes: silent.is_none().then_some(held_bytes) };
-        if report.held_backups.is_empty() {
-            return Ok(Outcome::line(
-                reply,
-                "the cluster holds no backup; take one with `mooseng backup create FILE`",
-            ));
-        }
-        let rows = report.held_backups.iter().map(|backup| {
-            let age_ms = admin.env.clock().wall().0.saturating_sub(backup.time).max(0) as u64 / 1_000_000;
-            [backup.index.to_string(), utc(WallTime(backup.time)), human_duration(age_ms)]
-        });
-        let mut lines = table(["NUMBER", "TAKEN", "AGE"], rows);
-        lines.push(
-            silent.unwrap_or(format!("they hold {} of removed or overwritten data", human_size(held_bytes))),
-        );
-        lines.push("release one with `mooseng backup release NUMBER`".to_owned());
-        Ok(Outcome::new(reply, lines))
+pub(crate) async fn ls(admin: &Admin, _: BackupLs) -> Result<Outcome<HeldBackups>> {
+    let report = report(&mut admin.leader()).await?;
+    let held_bytes = report.backup.unwrap_or_default().held_bytes;
+    let silent = silent_groups(&report.silent_groups);
+    let backups = report
+        .held_backups
+        .iter()
+        .map(|backup| HeldBackup { number: backup.index, time: utc(WallTime(backup.time)) });
+    let reply =
+        HeldBackups { backups: backups.collect(), held_bytes: silent.is_none().then_some(held_bytes) };
+    if report.held_backups.is_empty() {
+        return Ok(Outcome::line(
+            reply,
+            "the cluster holds no backup; take one with `mooseng backup create FILE`",
+        ));
     }
+    let rows = report.held_backups.iter().map(|backup| {
+        let age_ms = admin.env.clock().wall().0.saturating_sub(backup.time).max(0) as u64 / 1_000_000;
+        [backup.index.to_string(), utc(WallTime(backup.time)), human_duration(age_ms)]
+    });
+    let mut lines = table(["NUMBER", "TAKEN", "AGE"], rows);
+    lines.push(
+        silent.unwrap_or(format!("they hold {} of removed or overwritten data", human_size(held_bytes))),
+    );
+    lines.push("release one with `mooseng backup release NUMBER`".to_owned());
+    Ok(Outcome::new(reply, lines))
 }
 
 #[derive(Clone, Serialize, ToSchema)]

@@ -3,7 +3,7 @@
 pub mod definitions;
 mod tree;
 
-use crate::action::{Action, Outcome};
+use crate::action::Outcome;
 use crate::context::{Admin, Surface};
 use crate::error::{AdminError, Result};
 use crate::namespace::Namespace;
@@ -22,12 +22,8 @@ pub struct ClassShow {
     path: NsPath,
 }
 
-impl Action for ClassShow {
-    type Reply = ClassOfPath;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<ClassOfPath>> {
-        class_of(&admin.namespace().await?, &self.path).await
-    }
+pub(crate) async fn show(admin: &Admin, options: ClassShow) -> Result<Outcome<ClassOfPath>> {
+    class_of(&admin.namespace().await?, &options.path).await
 }
 
 /// Set the storage class of a file and its data, or of a directory's new files and subdirectories
@@ -54,39 +50,35 @@ pub struct ClassSet {
     change_key: bool,
 }
 
-impl Action for ClassSet {
-    type Reply = ClassOfPath;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<ClassOfPath>> {
-        let Self { path, class, recursive, no_wait, force, change_key } = self;
-        let namespace = &admin.namespace().await?;
-        let Attr { inode, class: old, .. } = namespace.find(&path).await?;
-        let classes = namespace.classes().await?;
-        let class = classes.parse(&class).map_err(|why| AdminError::Other(format!("class: {why}")))?;
-        let disks = namespace.session.chunk_servers().await?;
-        check_file_class(class, &classes, &disks.servers, force).map_err(AdminError::Other)?;
-        // The operator has named this path, but may not know what is below it.
-        let mut guarded = if change_key { Classes::default() } else { classes };
-        if let Err(why) = guarded.check_keeps_key(old, class)
-            && let Some(key) = guarded.definition(old).and_then(|definition| definition.key.clone())
-        {
-            // The API cannot warn.
-            if admin.surface == Surface::Rest {
-                return Err(AdminError::Other(format!("class: the path {why}")));
-            }
-            admin.surface.warn(format_args!(
-                "warning: {path} leaves the key `{key}`, so its erasure will not reach these data"
-            ));
-            guarded.0.retain(|_, definition| definition.key.as_ref() != Some(&key));
+pub(crate) async fn set(admin: &Admin, options: ClassSet) -> Result<Outcome<ClassOfPath>> {
+    let ClassSet { path, class, recursive, no_wait, force, change_key } = options;
+    let namespace = &admin.namespace().await?;
+    let Attr { inode, class: old, .. } = namespace.find(&path).await?;
+    let classes = namespace.classes().await?;
+    let class = classes.parse(&class).map_err(|why| AdminError::Other(format!("class: {why}")))?;
+    let disks = namespace.session.chunk_servers().await?;
+    check_file_class(class, &classes, &disks.servers, force).map_err(AdminError::Other)?;
+    // The operator has named this path, but may not know what is below it.
+    let mut guarded = if change_key { Classes::default() } else { classes };
+    if let Err(why) = guarded.check_keeps_key(old, class)
+        && let Some(key) = guarded.definition(old).and_then(|definition| definition.key.clone())
+    {
+        // The API cannot warn.
+        if admin.surface == Surface::Rest {
+            return Err(AdminError::Other(format!("class: the path {why}")));
         }
-        admin.note_subject(inode);
-        if recursive {
-            tree::convert(namespace, &path, (class, guarded), !no_wait).await?;
-        } else {
-            namespace.change(&path, Op::SetClass { inode, class }).await?;
-        }
-        class_of(namespace, &path).await
+        admin.surface.warn(format_args!(
+            "warning: {path} leaves the key `{key}`, so its erasure will not reach these data"
+        ));
+        guarded.0.retain(|_, definition| definition.key.as_ref() != Some(&key));
     }
+    admin.note_subject(inode);
+    if recursive {
+        tree::convert(namespace, &path, (class, guarded), !no_wait).await?;
+    } else {
+        namespace.change(&path, Op::SetClass { inode, class }).await?;
+    }
+    class_of(namespace, &path).await
 }
 
 #[derive(Clone, Serialize, ToSchema)]

@@ -1,6 +1,6 @@
 //! `mooseng config`: lists, changes and resets the cluster-wide settings.
 
-use crate::action::{Action, Outcome};
+use crate::action::Outcome;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
 use crate::value::{ByteSize, FromText, Percent};
@@ -35,12 +35,8 @@ pub struct ConfigLs {
     name: Option<String>,
 }
 
-impl Action for ConfigLs {
-    type Reply = Settings;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Settings>> {
-        list(admin, self.name.as_deref().map(Setting::named).transpose().map_err(AdminError::Other)?).await
-    }
+pub(crate) async fn ls(admin: &Admin, options: ConfigLs) -> Result<Outcome<Settings>> {
+    list(admin, options.name.as_deref().map(Setting::named).transpose().map_err(AdminError::Other)?).await
 }
 
 /// Change a setting
@@ -53,14 +49,10 @@ pub struct ConfigSet {
     value: String,
 }
 
-impl Action for ConfigSet {
-    type Reply = Settings;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Settings>> {
-        let setting = Setting::named(&self.name).map_err(AdminError::Other)?;
-        change(admin, parse(setting, &self.value).map_err(AdminError::Other)?).await?;
-        list(admin, Some(setting)).await
-    }
+pub(crate) async fn set(admin: &Admin, options: ConfigSet) -> Result<Outcome<Settings>> {
+    let setting = Setting::named(&options.name).map_err(AdminError::Other)?;
+    change(admin, parse(setting, &options.value).map_err(AdminError::Other)?).await?;
+    list(admin, Some(setting)).await
 }
 
 /// Give a setting its default again
@@ -70,14 +62,10 @@ pub struct ConfigReset {
     name: String,
 }
 
-impl Action for ConfigReset {
-    type Reply = Settings;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Settings>> {
-        let setting = Setting::named(&self.name).map_err(AdminError::Other)?;
-        change(admin, ClusterSetting { name: self.name, value: None }).await?;
-        list(admin, Some(setting)).await
-    }
+pub(crate) async fn reset(admin: &Admin, options: ConfigReset) -> Result<Outcome<Settings>> {
+    let setting = Setting::named(&options.name).map_err(AdminError::Other)?;
+    change(admin, ClusterSetting { name: options.name, value: None }).await?;
+    list(admin, Some(setting)).await
 }
 
 /// By name: a number, a text, or null for the default.

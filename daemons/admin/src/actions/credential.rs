@@ -1,6 +1,6 @@
 //! Lists the credentials and tokens that are valid, and revokes credentials. It shows no secret.
 
-use crate::action::{Action, Done, Outcome, done};
+use crate::action::{Done, Outcome, done};
 use crate::actions::host::hosts::call_hosts;
 use crate::consent::Consent;
 use crate::context::Admin;
@@ -27,31 +27,27 @@ const ID_BYTES: usize = 8;
 #[derive(Args)]
 pub struct CredentialLs {}
 
-impl Action for CredentialLs {
-    type Reply = Credentials;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Credentials>> {
-        let listed = all(&mut admin.leader()).await?.credentials.into_iter();
-        let credentials = Vec::from_iter(listed.map(|one| ListedCredential {
-            principal: one.principal,
-            host: present(&one.host),
-            expires: one.expires.map(time),
-            export: present(&one.export),
-            may: one.may,
-        }));
-        let rows = credentials.iter().map(|one| {
-            let may =
-                if one.may.is_empty() { String::new() } else { format!(" (may give {})", one.may.join(",")) };
-            [
-                format!("{}{may}", one.principal),
-                or_dash(one.host.as_ref()),
-                or_dash(one.expires.as_ref()),
-                or_dash(one.export.as_ref()),
-            ]
-        });
-        let lines = table(["CREDENTIAL", "HOST", "EXPIRES", "EXPORT"], rows);
-        Ok(Outcome::new(Credentials { credentials }, lines))
-    }
+pub(crate) async fn ls(admin: &Admin, _: CredentialLs) -> Result<Outcome<Credentials>> {
+    let listed = all(&mut admin.leader()).await?.credentials.into_iter();
+    let credentials = Vec::from_iter(listed.map(|one| ListedCredential {
+        principal: one.principal,
+        host: present(&one.host),
+        expires: one.expires.map(time),
+        export: present(&one.export),
+        may: one.may,
+    }));
+    let rows = credentials.iter().map(|one| {
+        let may =
+            if one.may.is_empty() { String::new() } else { format!(" (may give {})", one.may.join(",")) };
+        [
+            format!("{}{may}", one.principal),
+            or_dash(one.host.as_ref()),
+            or_dash(one.expires.as_ref()),
+            or_dash(one.export.as_ref()),
+        ]
+    });
+    let lines = table(["CREDENTIAL", "HOST", "EXPIRES", "EXPORT"], rows);
+    Ok(Outcome::new(Credentials { credentials }, lines))
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -72,24 +68,16 @@ pub struct ListedCredential {
 #[derive(Args)]
 pub struct TokenLs {}
 
-impl Action for TokenLs {
-    type Reply = Tokens;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Tokens>> {
-        let listed = page(&mut admin.leader(), String::new()).await?.tokens;
-        let rows =
-            listed.iter().map(|one| [id(one), one.uses_left.to_string(), time(one.expires), admits(one)]);
-        let tokens = listed.iter().map(|one| ListedToken {
-            id: id(one),
-            uses_left: one.uses_left,
-            expires: time(one.expires),
-            admits: admits(one),
-        });
-        Ok(Outcome::new(
-            Tokens { tokens: tokens.collect() },
-            table(["TOKEN", "USES", "EXPIRES", "ADMITS"], rows),
-        ))
-    }
+pub(crate) async fn ls_tokens(admin: &Admin, _: TokenLs) -> Result<Outcome<Tokens>> {
+    let listed = page(&mut admin.leader(), String::new()).await?.tokens;
+    let rows = listed.iter().map(|one| [id(one), one.uses_left.to_string(), time(one.expires), admits(one)]);
+    let tokens = listed.iter().map(|one| ListedToken {
+        id: id(one),
+        uses_left: one.uses_left,
+        expires: time(one.expires),
+        admits: admits(one),
+    });
+    Ok(Outcome::new(Tokens { tokens: tokens.collect() }, table(["TOKEN", "USES", "EXPIRES", "ADMITS"], rows)))
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -118,27 +106,20 @@ pub struct CredentialRevoke {
     consent: Consent,
 }
 
-impl Action for CredentialRevoke {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let Self { principal, force, consent } = self;
-        consent
-            .ask(
-                admin.surface,
-                &format!("All servers will refuse {principal}. The name cannot be used again."),
-            )
-            .await?;
-        let request = RevokeIdentityRequest {
-            subject: Some(revoke_identity_request::Subject::Principal(principal.to_string())),
-            force,
-        };
-        call_hosts(&mut admin.leader(), async |client, deadline| {
-            client.revoke_identity(&request, deadline).await
-        })
+pub(crate) async fn revoke(admin: &Admin, options: CredentialRevoke) -> Result<Outcome<Done>> {
+    let CredentialRevoke { principal, force, consent } = options;
+    consent
+        .ask(admin.surface, &format!("All servers will refuse {principal}. The name cannot be used again."))
         .await?;
-        done(format_args!("{principal} is no longer admitted"))
-    }
+    let request = RevokeIdentityRequest {
+        subject: Some(revoke_identity_request::Subject::Principal(principal.to_string())),
+        force,
+    };
+    call_hosts(&mut admin.leader(), async |client, deadline| {
+        client.revoke_identity(&request, deadline).await
+    })
+    .await?;
+    done(format_args!("{principal} is no longer admitted"))
 }
 
 fn parse_revocable(text: &str) -> Result<Principal, String> {

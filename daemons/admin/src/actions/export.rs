@@ -1,6 +1,6 @@
 //! `mooseng export`: grants, lists and revokes exports.
 
-use crate::action::{Action, Done, Outcome, done};
+use crate::action::{Done, Outcome, done};
 use crate::actions::token::{TOKEN_LIFETIME, invite, token_request};
 use crate::consent::Consent;
 use crate::context::Admin;
@@ -44,25 +44,30 @@ pub struct ExportCreate {
     broker: Option<Principal>,
 }
 
-impl Action for ExportCreate {
-    type Reply = NewExport;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<NewExport>> {
-        let export = grant(&mut admin.leader(), self.name, &self.path, &self.options, self.broker).await?;
-        let name = export.name().to_owned();
-        if let Some(broker) = &export.broker {
-            let line = format!(
-                "{broker} admits the clients of {name}; `mooseng export keys {name}` prints its S3 keys"
-            );
-            return Ok(Outcome::line(NewExport { name, token: None, command: None }, line));
-        }
-        let request = token_request(&Grant::Client(export.principal.clone()), 1, TOKEN_LIFETIME);
-        let invited = invite(admin, "on the client", &request, "mount --background - /mnt").await;
-        let Outcome { reply, lines, .. } = invited.map_err(|error| {
-            AdminError::Other(format!("{} has the export, but no token: {error}", export.principal))
-        })?;
-        Ok(Outcome::new(NewExport { name, token: Some(reply.token), command: Some(reply.command) }, lines))
+pub(crate) async fn create(admin: &Admin, command: ExportCreate) -> Result<Outcome<NewExport>> {
+    let ExportCreate { name, path, options, broker } = command;
+    let (rule, classes) = parse_options(&options).map_err(AdminError::Usage)?;
+    let names: Vec<&[u8]> = path.names().iter().map(|name| name.as_bytes()).collect();
+    let path = Bytes::from([b"/", &names.join(&b'/')[..]].concat());
+    let broker = broker.map(|broker| broker.to_string()).unwrap_or_default();
+    let request = GrantExportRequest { name, path, rule: Some(rule.into()), broker, classes };
+    let reply = admin
+        .leader()
+        .call(async |admin, deadline| exports(&admin).grant_export(&request, deadline).await)
+        .await?;
+    let export = export_of(reply.export)?;
+    let name = export.name().to_owned();
+    if let Some(broker) = &export.broker {
+        let line =
+            format!("{broker} admits the clients of {name}; `mooseng export keys {name}` prints its S3 keys");
+        return Ok(Outcome::line(NewExport { name, token: None, command: None }, line));
     }
+    let request = token_request(&Grant::Client(export.principal.clone()), 1, TOKEN_LIFETIME);
+    let invited = invite(admin, "on the client", &request, "mount --background - /mnt").await;
+    let Outcome { reply, lines, .. } = invited.map_err(|error| {
+        AdminError::Other(format!("{} has the export, but no token: {error}", export.principal))
+    })?;
+    Ok(Outcome::new(NewExport { name, token: Some(reply.token), command: Some(reply.command) }, lines))
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -80,21 +85,15 @@ pub struct ExportKeys {
     name: String,
 }
 
-impl Action for ExportKeys {
-    type Reply = S3Keys;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<S3Keys>> {
-        let export = key(&mut admin.leader(), &self.name).await?;
-        let keys = S3Keys {
-            access_key: export.access_key().to_string(),
-            secret_key: export.secret_key().to_string(),
-        };
-        let lines = vec![
-            format!("export AWS_ACCESS_KEY_ID={}", keys.access_key),
-            format!("export AWS_SECRET_ACCESS_KEY={}", keys.secret_key),
-        ];
-        Ok(Outcome::new(keys, lines))
-    }
+pub(crate) async fn keys(admin: &Admin, options: ExportKeys) -> Result<Outcome<S3Keys>> {
+    let export = key(&mut admin.leader(), &options.name).await?;
+    let keys =
+        S3Keys { access_key: export.access_key().to_string(), secret_key: export.secret_key().to_string() };
+    let lines = vec![
+        format!("export AWS_ACCESS_KEY_ID={}", keys.access_key),
+        format!("export AWS_SECRET_ACCESS_KEY={}", keys.secret_key),
+    ];
+    Ok(Outcome::new(keys, lines))
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -107,14 +106,10 @@ pub struct S3Keys {
 #[derive(Args)]
 pub struct ExportLs {}
 
-impl Action for ExportLs {
-    type Reply = Exports;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Exports>> {
-        let mut all = list(&mut admin.leader()).await?;
-        all.retain(|(_, status)| !status.revoked);
-        Ok(Outcome::new(Exports { exports: all.iter().map(ListedExport::of).collect() }, lines(&all)))
-    }
+pub(crate) async fn ls(admin: &Admin, _: ExportLs) -> Result<Outcome<Exports>> {
+    let mut all = list(&mut admin.leader()).await?;
+    all.retain(|(_, status)| !status.revoked);
+    Ok(Outcome::new(Exports { exports: all.iter().map(ListedExport::of).collect() }, lines(&all)))
 }
 
 /// End an export and its sessions. The client's credential is useless from then on
@@ -126,32 +121,26 @@ pub struct ExportRm {
     consent: Consent,
 }
 
-impl Action for ExportRm {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let Self { name, consent } = self;
-        let leader = &mut admin.leader();
-        let mut all = list(leader).await?;
-        all.retain(|(export, _)| export.name() == name);
-        if all.is_empty() {
-            return Err(AdminError::NotFound(format!("{name} has no export; see `mooseng export ls`")));
-        }
-        let effect = format!(
-            "The mounts of {name} end, and lose what they have not synced. It will need a new token."
-        );
-        consent.ask_on_terminal(admin.surface, &effect).await?;
-        // This names the principal, so that a repeated request cannot hit a new export.
-        for (export, _) in all {
-            let request = RevokeExportRequest { principal: export.principal.to_string() };
-            let revoke =
-                async |admin: AdminClient, deadline| exports(&admin).revoke_export(&request, deadline).await;
-            while leader.call(&revoke).await?.sessions > 0 {
-                tokio::time::sleep(REVOKE_PAUSE).await;
-            }
-        }
-        done(format_args!("{name} is revoked, and its sessions have ended"))
+pub(crate) async fn rm(admin: &Admin, ExportRm { name, consent }: ExportRm) -> Result<Outcome<Done>> {
+    let leader = &mut admin.leader();
+    let mut all = list(leader).await?;
+    all.retain(|(export, _)| export.name() == name);
+    if all.is_empty() {
+        return Err(AdminError::NotFound(format!("{name} has no export; see `mooseng export ls`")));
     }
+    let effect =
+        format!("The mounts of {name} end, and lose what they have not synced. It will need a new token.");
+    consent.ask_on_terminal(admin.surface, &effect).await?;
+    // This names the principal, so that a repeated request cannot hit a new export.
+    for (export, _) in all {
+        let request = RevokeExportRequest { principal: export.principal.to_string() };
+        let revoke =
+            async |admin: AdminClient, deadline| exports(&admin).revoke_export(&request, deadline).await;
+        while leader.call(&revoke).await?.sessions > 0 {
+            tokio::time::sleep(REVOKE_PAUSE).await;
+        }
+    }
+    done(format_args!("{name} is revoked, and its sessions have ended"))
 }
 
 fn exports(admin: &AdminClient) -> ExportsClient {
@@ -225,23 +214,6 @@ fn parse_operations(text: &str) -> Result<Operations, String> {
         })
     };
     text.split(':').map(parse).collect()
-}
-
-async fn grant(
-    leader: &mut Leader,
-    name: String,
-    path: &NsPath,
-    options: &[String],
-    broker: Option<Principal>,
-) -> Result<Export> {
-    let (rule, classes) = parse_options(options).map_err(AdminError::Usage)?;
-    let names: Vec<&[u8]> = path.names().iter().map(|name| name.as_bytes()).collect();
-    let path = Bytes::from([b"/", &names.join(&b'/')[..]].concat());
-    let broker = broker.map(|broker| broker.to_string()).unwrap_or_default();
-    let request = GrantExportRequest { name, path, rule: Some(rule.into()), broker, classes };
-    let reply =
-        leader.call(async |admin, deadline| exports(&admin).grant_export(&request, deadline).await).await?;
-    export_of(reply.export)
 }
 
 /// An export with its secret.

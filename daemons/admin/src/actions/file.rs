@@ -7,7 +7,7 @@ pub mod layout;
 mod summary;
 mod which;
 
-use crate::action::{Action, Outcome};
+use crate::action::Outcome;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
 use crate::leader::Leader;
@@ -35,18 +35,14 @@ pub struct FileShow {
     verbose: bool,
 }
 
-impl Action for FileShow {
-    type Reply = FileLayout;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<FileLayout>> {
-        let namespace = &admin.namespace().await?;
-        let mut info = FileInfo::fetch(namespace, &self.path).await?;
-        if namespace.session.export().is_none() {
-            info.fetch_damage(&mut admin.leader()).await?;
-        }
-        let details = if self.verbose { info.details() } else { Vec::new() };
-        Ok(Outcome::new(FileLayout::of(&info), [info.summary(namespace), details].concat()))
+pub(crate) async fn show(admin: &Admin, options: FileShow) -> Result<Outcome<FileLayout>> {
+    let namespace = &admin.namespace().await?;
+    let mut info = FileInfo::fetch(namespace, &options.path).await?;
+    if namespace.session.export().is_none() {
+        info.fetch_damage(&mut admin.leader()).await?;
     }
+    let details = if options.verbose { info.details() } else { Vec::new() };
+    Ok(Outcome::new(FileLayout::of(&info), [info.summary(namespace), details].concat()))
 }
 
 fn kind_in_words(kind: FileKind) -> &'static str {

@@ -1,6 +1,6 @@
 //! `mooseng cluster group`: the Raft groups that share the metadata.
 
-use crate::action::{Action, Outcome};
+use crate::action::Outcome;
 use crate::actions::slot::moving::{Moved, Mover};
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
@@ -27,22 +27,15 @@ const SESSIONS_WAIT: Duration = Duration::from_secs(60);
 #[derive(Args)]
 pub struct GroupLs {}
 
-impl Action for GroupLs {
-    type Reply = Groups;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Groups>> {
-        // This asks every server, so it also works without a leader.
-        let groups = summaries(&admin.survey().await?);
-        if groups.is_empty() {
-            return Err(AdminError::Unanswered(
-                "no metadata server answers; see `mooseng status`".to_owned(),
-            ));
-        }
-        let header =
-            ["GROUP", "STATE", "LEADER", "VOTERS", "SLOTS", "INODES", "MEMORY", "RUNS ON", "SERVERS"];
-        let lines = table(header, groups.iter().map(row));
-        Ok(Outcome::new(Groups { groups }, lines))
+pub(crate) async fn ls(admin: &Admin, _: GroupLs) -> Result<Outcome<Groups>> {
+    // This asks every server, so it also works without a leader.
+    let groups = summaries(&admin.survey().await?);
+    if groups.is_empty() {
+        return Err(AdminError::Unanswered("no metadata server answers; see `mooseng status`".to_owned()));
     }
+    let header = ["GROUP", "STATE", "LEADER", "VOTERS", "SLOTS", "INODES", "MEMORY", "RUNS ON", "SERVERS"];
+    let lines = table(header, groups.iter().map(row));
+    Ok(Outcome::new(Groups { groups }, lines))
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -58,21 +51,17 @@ pub struct GroupCreate {
     count: u64,
 }
 
-impl Action for GroupCreate {
-    type Reply = NewGroups;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<NewGroups>> {
-        let groups = add(admin, self.count).await?;
-        let line = match &groups[..] {
-            [group] => format!("added group {group}; it owns no slot yet"),
-            groups => format!(
-                "added {} groups, up to group {}; they own no slots yet",
-                self.count,
-                or_dash(groups.last())
-            ),
-        };
-        Ok(Outcome::line(NewGroups { group: groups.last().copied(), groups }, line))
-    }
+pub(crate) async fn create(admin: &Admin, options: GroupCreate) -> Result<Outcome<NewGroups>> {
+    let groups = add(admin, options.count).await?;
+    let line = match &groups[..] {
+        [group] => format!("added group {group}; it owns no slot yet"),
+        groups => format!(
+            "added {} groups, up to group {}; they own no slots yet",
+            options.count,
+            or_dash(groups.last())
+        ),
+    };
+    Ok(Outcome::line(NewGroups { group: groups.last().copied(), groups }, line))
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -89,22 +78,18 @@ pub struct GroupSplit {
     group: u64,
 }
 
-impl Action for GroupSplit {
-    type Reply = Moved;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Moved>> {
-        let mut mover = Mover::new(admin);
-        let half: BTreeSet<_> = mover.slots_of(self.group).await?.into_iter().skip(1).step_by(2).collect();
-        if half.is_empty() {
-            return Err(AdminError::Other(format!(
-                "group: {} has fewer than two slots; see `mooseng cluster slot ls`",
-                self.group
-            )));
-        }
-        let added = add(admin, 1).await?[0];
-        admin.surface.say(format_args!("added group {added}"))?;
-        Ok(mover.move_all(half, added).await?.outcome())
+pub(crate) async fn split(admin: &Admin, options: GroupSplit) -> Result<Outcome<Moved>> {
+    let mut mover = Mover::new(admin);
+    let half: BTreeSet<_> = mover.slots_of(options.group).await?.into_iter().skip(1).step_by(2).collect();
+    if half.is_empty() {
+        return Err(AdminError::Other(format!(
+            "group: {} has fewer than two slots; see `mooseng cluster slot ls`",
+            options.group
+        )));
     }
+    let added = add(admin, 1).await?[0];
+    admin.surface.say(format_args!("added group {added}"))?;
+    Ok(mover.move_all(half, added).await?.outcome())
 }
 
 /// Move all slots of a group to the other groups, and delete it; its number is never used again
@@ -114,16 +99,12 @@ pub struct GroupRm {
     group: u64,
 }
 
-impl Action for GroupRm {
-    type Reply = RemovedGroup;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<RemovedGroup>> {
-        remove(admin, self.group).await?;
-        Ok(Outcome::line(
-            RemovedGroup { group: self.group, removed: true },
-            format_args!("removed group {}", self.group),
-        ))
-    }
+pub(crate) async fn rm(admin: &Admin, options: GroupRm) -> Result<Outcome<RemovedGroup>> {
+    remove(admin, options.group).await?;
+    Ok(Outcome::line(
+        RemovedGroup { group: options.group, removed: true },
+        format_args!("removed group {}", options.group),
+    ))
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -145,21 +126,17 @@ pub struct GroupPlace {
     auto: bool,
 }
 
-impl Action for GroupPlace {
-    type Reply = PlacedGroup;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<PlacedGroup>> {
-        let Self { group, on, auto } = self;
-        place(admin, &PlaceGroupRequest { group, servers: on.clone() }).await?;
-        let line = match auto {
-            true => format!("the balancer chooses the servers of group {group}"),
-            false => format!(
-                "group {group} runs on servers {}",
-                Vec::from_iter(on.iter().map(u64::to_string)).join(", ")
-            ),
-        };
-        Ok(Outcome::line(PlacedGroup { group, pinned_to: on }, line))
-    }
+pub(crate) async fn place(admin: &Admin, options: GroupPlace) -> Result<Outcome<PlacedGroup>> {
+    let GroupPlace { group, on, auto } = options;
+    pin(admin, &PlaceGroupRequest { group, servers: on.clone() }).await?;
+    let line = match auto {
+        true => format!("the balancer chooses the servers of group {group}"),
+        false => format!(
+            "group {group} runs on servers {}",
+            Vec::from_iter(on.iter().map(u64::to_string)).join(", ")
+        ),
+    };
+    Ok(Outcome::line(PlacedGroup { group, pinned_to: on }, line))
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -178,14 +155,9 @@ pub struct GroupLead {
     to: u64,
 }
 
-impl Action for GroupLead {
-    type Reply = GroupLeader;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<GroupLeader>> {
-        let Self { group, to } = self;
-        move_leader(admin, MoveLeaderRequest { group, server: to }).await?;
-        Ok(Outcome::line(GroupLeader { group, leader: to }, format_args!("server {to} leads group {group}")))
-    }
+pub(crate) async fn lead(admin: &Admin, GroupLead { group, to }: GroupLead) -> Result<Outcome<GroupLeader>> {
+    move_leader(admin, MoveLeaderRequest { group, server: to }).await?;
+    Ok(Outcome::line(GroupLeader { group, leader: to }, format_args!("server {to} leads group {group}")))
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -263,7 +235,7 @@ async fn remove(admin: &Admin, group: u64) -> Result<()> {
     }
 }
 
-async fn place(admin: &Admin, request: &PlaceGroupRequest) -> Result<()> {
+async fn pin(admin: &Admin, request: &PlaceGroupRequest) -> Result<()> {
     let Admin { env, settings, .. } = admin;
     let (group, end, mut leader) = (request.group, env.clock().now() + settings.timeout, admin.leader());
     let mut ask = async || {

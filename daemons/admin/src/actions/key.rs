@@ -1,6 +1,6 @@
 //! `mooseng security key`: creates, lists, rotates and destroys the keys that encrypt file data.
 
-use crate::action::{Action, Done, Outcome, all_done, done};
+use crate::action::{Done, Outcome, all_done, done};
 use crate::consent::Consent;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
@@ -27,26 +27,34 @@ pub struct KeyCreate {
     name: KeyName,
 }
 
-impl Action for KeyCreate {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let client = &mut KeyClient::new(admin.leader().into_route());
-        create(client, &self.name).await
+pub(crate) async fn create(admin: &Admin, KeyCreate { name }: KeyCreate) -> Result<Outcome<Done>> {
+    let client = &mut KeyClient::new(admin.leader().into_route());
+    if client.list().await?.versions_of(&name).next().is_some() {
+        let line =
+            format!("name: the key {name} exists; `mooseng security key rotate {name}` starts a new version");
+        return Err(AdminError::Other(line));
     }
+    let version = client.create(&name).await?;
+    if name.as_str() == KeyName::DEFAULT {
+        tokio::time::sleep(MOUNTS_WAIT).await;
+    }
+    let effect = match name.as_str() {
+        KeyName::DEFAULT => "it encrypts new data, and the existing ones in the background".to_owned(),
+        _ => format!("use it with `mooseng class create CLASS STAGE --key {name}`"),
+    };
+    all_done(vec![
+        format!("created version {version} of {name}; {effect}"),
+        "keep a copy of master.key: without it, encrypted data cannot be read".to_owned(),
+    ])
 }
 
 /// List the versions of all keys, and the data that need each
 #[derive(Args)]
 pub struct KeyLs {}
 
-impl Action for KeyLs {
-    type Reply = Keys;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Keys>> {
-        let report = KeyClient::new(admin.leader().into_route()).list().await?;
-        Ok(Outcome::new(Keys::of(&report), lines(&report)))
-    }
+pub(crate) async fn ls(admin: &Admin, _: KeyLs) -> Result<Outcome<Keys>> {
+    let report = KeyClient::new(admin.leader().into_route()).list().await?;
+    Ok(Outcome::new(Keys::of(&report), lines(&report)))
 }
 
 /// Start a new version of a key, for all new data
@@ -59,20 +67,15 @@ pub struct KeyRotate {
     rewrite: bool,
 }
 
-impl Action for KeyRotate {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let Self { name, rewrite } = self;
-        let client = &mut KeyClient::new(admin.leader().into_route());
-        let version = client.rotate(&name, rewrite).await?;
-        let old = if rewrite {
-            "`mooseng security key ls` shows how the others follow. Then take a backup: one that is not held cannot read them"
-        } else {
-            "the others keep theirs"
-        };
-        done(format_args!("new data get version {version} of {name}; {old}"))
-    }
+pub(crate) async fn rotate(admin: &Admin, KeyRotate { name, rewrite }: KeyRotate) -> Result<Outcome<Done>> {
+    let client = &mut KeyClient::new(admin.leader().into_route());
+    let version = client.rotate(&name, rewrite).await?;
+    let old = if rewrite {
+        "`mooseng security key ls` shows how the others follow. Then take a backup: one that is not held cannot read them"
+    } else {
+        "the others keep theirs"
+    };
+    done(format_args!("new data get version {version} of {name}; {old}"))
 }
 
 /// Destroy a version of a key, or all its versions
@@ -91,42 +94,9 @@ pub struct KeyDestroy {
     consent: Consent,
 }
 
-impl Action for KeyDestroy {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        destroy(admin, &self.name, self.version, self.erase, self.consent).await
-    }
-}
-
-async fn create(client: &mut KeyClient, name: &KeyName) -> Result<Outcome<Done>> {
-    if client.list().await?.versions_of(name).next().is_some() {
-        let line =
-            format!("name: the key {name} exists; `mooseng security key rotate {name}` starts a new version");
-        return Err(AdminError::Other(line));
-    }
-    let version = client.create(name).await?;
-    if name.as_str() == KeyName::DEFAULT {
-        tokio::time::sleep(MOUNTS_WAIT).await;
-    }
-    let effect = match name.as_str() {
-        KeyName::DEFAULT => "it encrypts new data, and the existing ones in the background".to_owned(),
-        _ => format!("use it with `mooseng class create CLASS STAGE --key {name}`"),
-    };
-    all_done(vec![
-        format!("created version {version} of {name}; {effect}"),
-        "keep a copy of master.key: without it, encrypted data cannot be read".to_owned(),
-    ])
-}
-
 /// Destroys only versions that exist before it asks.
-async fn destroy(
-    admin: &Admin,
-    name: &KeyName,
-    number: Option<u32>,
-    erase: bool,
-    consent: Consent,
-) -> Result<Outcome<Done>> {
+pub(crate) async fn destroy(admin: &Admin, options: KeyDestroy) -> Result<Outcome<Done>> {
+    let KeyDestroy { ref name, version: number, erase, consent } = options;
     let client = &mut KeyClient::new(admin.leader().into_route());
 
     let report = client.list().await?;

@@ -2,7 +2,7 @@
 
 mod names;
 
-use crate::action::{Action, Done, Outcome, done};
+use crate::action::{Done, Outcome, done};
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
 use crate::namespace::Namespace;
@@ -36,23 +36,19 @@ pub struct QuotaSet {
     change: LimitsChange,
 }
 
-impl Action for QuotaSet {
-    type Reply = QuotaUse;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<QuotaUse>> {
-        let namespace = &admin.namespace().await?;
-        let subject = self.subject.find(namespace).await?;
-        let old = subject.report(namespace).await?;
-        let limits = self.change.applied_to(old.quota);
-        if self.change.grace.is_some() && limits.is_unlimited() {
-            return Err(AdminError::Other(format!(
-                "grace: {} would have no limit; add --soft-bytes or --soft-inodes",
-                old.title()
-            )));
-        }
-        subject.set(namespace, limits).await?;
-        Ok(subject.report(namespace).await?.outcome())
+pub(crate) async fn set(admin: &Admin, options: QuotaSet) -> Result<Outcome<QuotaUse>> {
+    let namespace = &admin.namespace().await?;
+    let subject = options.subject.find(namespace).await?;
+    let old = subject.report(namespace).await?;
+    let limits = options.change.applied_to(old.quota);
+    if options.change.grace.is_some() && limits.is_unlimited() {
+        return Err(AdminError::Other(format!(
+            "grace: {} would have no limit; add --soft-bytes or --soft-inodes",
+            old.title()
+        )));
     }
+    subject.set(namespace, limits).await?;
+    Ok(subject.report(namespace).await?.outcome())
 }
 
 /// Show the limits of a directory, user or group, and its use
@@ -62,13 +58,9 @@ pub struct QuotaShow {
     subject: SubjectOptions,
 }
 
-impl Action for QuotaShow {
-    type Reply = QuotaUse;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<QuotaUse>> {
-        let namespace = &admin.namespace().await?;
-        Ok(self.subject.find(namespace).await?.report(namespace).await?.outcome())
-    }
+pub(crate) async fn show(admin: &Admin, options: QuotaShow) -> Result<Outcome<QuotaUse>> {
+    let namespace = &admin.namespace().await?;
+    Ok(options.subject.find(namespace).await?.report(namespace).await?.outcome())
 }
 
 /// List all directories that have a quota
@@ -85,23 +77,16 @@ pub struct QuotaLs {
     limit: Option<usize>,
 }
 
-impl Action for QuotaLs {
-    type Reply = Quotas;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Quotas>> {
-        let owners = async |range| list_owners(admin, range, self.limit.unwrap_or(usize::MAX)).await;
-        let (all, partial) = match (self.users, self.groups) {
-            (false, false) => (list(&admin.namespace().await?).await?, false),
-            (true, false) => owners(USERS).await?,
-            (false, true) => owners(GROUPS).await?,
-            (true, true) => owners(*USERS.start()..=*GROUPS.end()).await?,
-        };
-        let title = if self.users || self.groups { "OWNER" } else { "PATH" };
-        Ok(Outcome::new(
-            Quotas { quotas: all.iter().map(QuotaUse::of).collect(), partial },
-            lines(title, &all),
-        ))
-    }
+pub(crate) async fn ls(admin: &Admin, options: QuotaLs) -> Result<Outcome<Quotas>> {
+    let owners = async |range| list_owners(admin, range, options.limit.unwrap_or(usize::MAX)).await;
+    let (all, partial) = match (options.users, options.groups) {
+        (false, false) => (list(&admin.namespace().await?).await?, false),
+        (true, false) => owners(USERS).await?,
+        (false, true) => owners(GROUPS).await?,
+        (true, true) => owners(*USERS.start()..=*GROUPS.end()).await?,
+    };
+    let title = if options.users || options.groups { "OWNER" } else { "PATH" };
+    Ok(Outcome::new(Quotas { quotas: all.iter().map(QuotaUse::of).collect(), partial }, lines(title, &all)))
 }
 
 /// Remove all limits of a directory, user or group
@@ -111,14 +96,10 @@ pub struct QuotaRm {
     subject: SubjectOptions,
 }
 
-impl Action for QuotaRm {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let namespace = &admin.namespace().await?;
-        self.subject.find(namespace).await?.set(namespace, QuotaLimits::default()).await?;
-        done("the quota is removed")
-    }
+pub(crate) async fn rm(admin: &Admin, options: QuotaRm) -> Result<Outcome<Done>> {
+    let namespace = &admin.namespace().await?;
+    options.subject.find(namespace).await?.set(namespace, QuotaLimits::default()).await?;
+    done("the quota is removed")
 }
 
 #[derive(Args)]

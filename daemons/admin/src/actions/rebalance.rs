@@ -1,6 +1,6 @@
 //! `mooseng disk rebalance`: moves parts from full chunk servers to emptier ones.
 
-use crate::action::{Action, Done, Outcome, done};
+use crate::action::{Done, Outcome, done};
 use crate::actions::host::chunk_servers::report;
 use crate::context::Admin;
 use crate::error::Result;
@@ -21,47 +21,35 @@ pub struct RebalanceStart {
     threshold: u32,
 }
 
-impl Action for RebalanceStart {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        order(admin, Some(self.threshold)).await?;
-        done("the rebalance has started; `mooseng disk rebalance show` shows its progress")
-    }
+pub(crate) async fn start(admin: &Admin, options: RebalanceStart) -> Result<Outcome<Done>> {
+    order(admin, Some(options.threshold)).await?;
+    done("the rebalance has started; `mooseng disk rebalance show` shows its progress")
 }
 
 /// Stop the rebalance. Parts that have moved stay where they are
 #[derive(Args)]
 pub struct RebalanceStop {}
 
-impl Action for RebalanceStop {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        order(admin, None).await?;
-        done("no rebalance is running any more")
-    }
+pub(crate) async fn stop(admin: &Admin, _: RebalanceStop) -> Result<Outcome<Done>> {
+    order(admin, None).await?;
+    done("no rebalance is running any more")
 }
 
 /// Show the progress, and how full each server is
 #[derive(Args)]
 pub struct RebalanceShow {}
 
-impl Action for RebalanceShow {
-    type Reply = Balance;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Balance>> {
-        let report = &report(&mut admin.leader()).await?;
-        let servers = report.chunk_servers.iter().map(|chunk| DiskFill {
-            server: chunk.server,
-            part_bytes: chunk.part_bytes,
-            disk_bytes: chunk.total,
-        });
-        Ok(Outcome::new(
-            Balance { rebalance: RebalanceProgress::of(report), chunk_servers: servers.collect() },
-            lines(report),
-        ))
-    }
+pub(crate) async fn show(admin: &Admin, _: RebalanceShow) -> Result<Outcome<Balance>> {
+    let report = &report(&mut admin.leader()).await?;
+    let servers = report.chunk_servers.iter().map(|chunk| DiskFill {
+        server: chunk.server,
+        part_bytes: chunk.part_bytes,
+        disk_bytes: chunk.total,
+    });
+    Ok(Outcome::new(
+        Balance { rebalance: RebalanceProgress::of(report), chunk_servers: servers.collect() },
+        lines(report),
+    ))
 }
 
 #[derive(Clone, Serialize, ToSchema)]

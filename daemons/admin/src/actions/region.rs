@@ -1,6 +1,6 @@
 //! `mooseng region`: joins clusters into a federation, and manages the trust between them.
 
-use crate::action::{Action, Done, Outcome, done};
+use crate::action::{Done, Outcome, done};
 use crate::actions::federation::{Rate, describe_regions, parse_rate};
 use crate::actions::token::{Invitation, TOKEN_HELP};
 use crate::consent::Consent;
@@ -19,168 +19,8 @@ use std::time::Duration;
 #[derive(Args)]
 pub struct RegionLs {}
 
-impl Action for RegionLs {
-    type Reply = Federation;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Federation>> {
-        Ok(list(&describe_regions(admin).await?))
-    }
-}
-
-/// Begin a federation, with this cluster as its first region
-#[derive(Args)]
-pub struct RegionInit {
-    /// The name of the region
-    name: String,
-}
-
-impl Action for RegionInit {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let own = &admin.region().await?;
-        own.operator.init(&self.name).await.map_err(failed)?;
-        done(format_args!(
-            "this cluster is region {}; `mooseng token create region` invites another",
-            self.name
-        ))
-    }
-}
-
-/// Join a federation
-#[derive(Args)]
-pub struct RegionJoin {
-    /// The name of this region
-    name: String,
-    #[arg(help = TOKEN_HELP)]
-    token: TokenText,
-}
-
-impl Action for RegionJoin {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let own = &admin.region().await?;
-        own.operator.join(&self.name, &self.token.0).await.map_err(failed)?;
-        done(format_args!("this cluster has joined as region {}", self.name))
-    }
-}
-
-/// Limit the traffic with another region
-#[derive(Args)]
-pub struct RegionSet {
-    /// The name of the region
-    name: String,
-    /// Bytes per second, or `none`
-    #[arg(long, value_name = "SIZE", value_parser = parse_rate)]
-    rate: Rate,
-}
-
-impl Action for RegionSet {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let own = &admin.region().await?;
-        let region = own.find_region(&self.name).await?;
-        own.command(FederationCommand::SetRate { region, bytes_per_second_max: self.rate.bytes }).await?;
-        let limit = self
-            .rate
-            .bytes
-            .map_or("no limit".to_owned(), |bytes| format!("a limit of {}/s", human_size(bytes)));
-        done(format_args!("the link to {} has {limit}", self.name))
-    }
-}
-
-/// Accept the CA that another region got while this one was away
-#[derive(Args)]
-pub struct RegionTrust {
-    /// The name of the region
-    name: String,
-    /// As `mooseng security ca show` prints it there
-    #[arg(value_parser = parse_fingerprint)]
-    fingerprint: Fingerprint,
-}
-
-impl Action for RegionTrust {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let own = &admin.region().await?;
-        own.order(Order::Trust { region: own.find_region(&self.name).await?, authority: self.fingerprint })
-            .await?;
-        done(format_args!("{} is trusted with the CA {}", self.name, to_hex(&self.fingerprint.0)))
-    }
-}
-
-/// End this region's trust in another, and remove it from the volumes that both share
-#[derive(Args)]
-pub struct RegionRm {
-    /// The name of the region
-    name: String,
-    #[command(flatten)]
-    consent: Consent,
-}
-
-impl Action for RegionRm {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let Self { name, consent } = self;
-        consent
-            .ask(
-                admin.surface,
-                &format!("This removes {name} for good. The changes that it has not sent never arrive."),
-            )
-            .await?;
-        let own = &admin.region().await?;
-        own.operator.remove_region(&name).await.map_err(failed)?;
-        done(format_args!("region {name} is removed here; repeat this in each other region"))
-    }
-}
-
-/// Edit the table of regions and volumes here, after the loss of the region that did
-#[derive(Args)]
-pub struct RegionPromote {
-    /// Accept the loss of the edits that this region has not received
-    #[arg(long, required = true)]
-    force: bool,
-    #[command(flatten)]
-    consent: Consent,
-}
-
-impl Action for RegionPromote {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let effect = "This region takes over the table of regions and volumes. Edits that it has not received are lost.";
-        self.consent.ask_on_terminal(admin.surface, effect).await?;
-        admin.region().await?.command(FederationCommand::TakeOver).await?;
-        done("this region now edits the table of regions and volumes")
-    }
-}
-
-/// Print the command with which one other cluster joins this federation
-#[derive(Args)]
-pub struct RegionToken {
-    /// For how long the token is valid
-    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_value::<Duration>)]
-    lifetime: Duration,
-}
-
-impl Action for RegionToken {
-    type Reply = Invitation;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Invitation>> {
-        let token = admin.region().await?.operator.token(self.lifetime).await.map_err(failed)?;
-        Ok(Invitation::outcome("in the other cluster", self.lifetime, token, "region join NAME -"))
-    }
-}
-
-fn parse_fingerprint(text: &str) -> Result<Fingerprint, &'static str> {
-    from_hex(text).map(Fingerprint).ok_or("use 64 hexadecimal digits")
-}
-
-fn list(regions: &Regions) -> Outcome<Federation> {
+pub(crate) async fn ls(admin: &Admin, _: RegionLs) -> Result<Outcome<Federation>> {
+    let regions = &describe_regions(admin).await?;
     let rows = regions.links.iter().map(|link| {
         let report = link.report.as_ref();
         [
@@ -198,5 +38,130 @@ fn list(regions: &Regions) -> Outcome<Federation> {
     let mut lines =
         vec![escaped(&format!("this is {name}; gateways: {gateways}; {table_home} edits the table"))];
     lines.extend(table(["REGION", "LINK", "ROUND TRIP", "CLOCK", "LAG", "SENT", "RECEIVED"], rows));
-    Outcome::new(Federation::of(regions), lines)
+    Ok(Outcome::new(Federation::of(regions), lines))
+}
+
+/// Begin a federation, with this cluster as its first region
+#[derive(Args)]
+pub struct RegionInit {
+    /// The name of the region
+    name: String,
+}
+
+pub(crate) async fn init(admin: &Admin, options: RegionInit) -> Result<Outcome<Done>> {
+    let own = &admin.region().await?;
+    own.operator.init(&options.name).await.map_err(failed)?;
+    done(format_args!(
+        "this cluster is region {}; `mooseng token create region` invites another",
+        options.name
+    ))
+}
+
+/// Join a federation
+#[derive(Args)]
+pub struct RegionJoin {
+    /// The name of this region
+    name: String,
+    #[arg(help = TOKEN_HELP)]
+    token: TokenText,
+}
+
+pub(crate) async fn join(admin: &Admin, options: RegionJoin) -> Result<Outcome<Done>> {
+    let own = &admin.region().await?;
+    own.operator.join(&options.name, &options.token.0).await.map_err(failed)?;
+    done(format_args!("this cluster has joined as region {}", options.name))
+}
+
+/// Limit the traffic with another region
+#[derive(Args)]
+pub struct RegionSet {
+    /// The name of the region
+    name: String,
+    /// Bytes per second, or `none`
+    #[arg(long, value_name = "SIZE", value_parser = parse_rate)]
+    rate: Rate,
+}
+
+pub(crate) async fn set(admin: &Admin, options: RegionSet) -> Result<Outcome<Done>> {
+    let own = &admin.region().await?;
+    let region = own.find_region(&options.name).await?;
+    own.command(FederationCommand::SetRate { region, bytes_per_second_max: options.rate.bytes }).await?;
+    let limit = options
+        .rate
+        .bytes
+        .map_or("no limit".to_owned(), |bytes| format!("a limit of {}/s", human_size(bytes)));
+    done(format_args!("the link to {} has {limit}", options.name))
+}
+
+/// Accept the CA that another region got while this one was away
+#[derive(Args)]
+pub struct RegionTrust {
+    /// The name of the region
+    name: String,
+    /// As `mooseng security ca show` prints it there
+    #[arg(value_parser = parse_fingerprint)]
+    fingerprint: Fingerprint,
+}
+
+pub(crate) async fn trust(admin: &Admin, options: RegionTrust) -> Result<Outcome<Done>> {
+    let own = &admin.region().await?;
+    own.order(Order::Trust { region: own.find_region(&options.name).await?, authority: options.fingerprint })
+        .await?;
+    done(format_args!("{} is trusted with the CA {}", options.name, to_hex(&options.fingerprint.0)))
+}
+
+/// End this region's trust in another, and remove it from the volumes that both share
+#[derive(Args)]
+pub struct RegionRm {
+    /// The name of the region
+    name: String,
+    #[command(flatten)]
+    consent: Consent,
+}
+
+pub(crate) async fn rm(admin: &Admin, RegionRm { name, consent }: RegionRm) -> Result<Outcome<Done>> {
+    consent
+        .ask(
+            admin.surface,
+            &format!("This removes {name} for good. The changes that it has not sent never arrive."),
+        )
+        .await?;
+    let own = &admin.region().await?;
+    own.operator.remove_region(&name).await.map_err(failed)?;
+    done(format_args!("region {name} is removed here; repeat this in each other region"))
+}
+
+/// Edit the table of regions and volumes here, after the loss of the region that did
+#[derive(Args)]
+pub struct RegionPromote {
+    /// Accept the loss of the edits that this region has not received
+    #[arg(long, required = true)]
+    force: bool,
+    #[command(flatten)]
+    consent: Consent,
+}
+
+pub(crate) async fn promote(admin: &Admin, options: RegionPromote) -> Result<Outcome<Done>> {
+    let effect =
+        "This region takes over the table of regions and volumes. Edits that it has not received are lost.";
+    options.consent.ask_on_terminal(admin.surface, effect).await?;
+    admin.region().await?.command(FederationCommand::TakeOver).await?;
+    done("this region now edits the table of regions and volumes")
+}
+
+/// Print the command with which one other cluster joins this federation
+#[derive(Args)]
+pub struct RegionToken {
+    /// For how long the token is valid
+    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_value::<Duration>)]
+    lifetime: Duration,
+}
+
+pub(crate) async fn token(admin: &Admin, options: RegionToken) -> Result<Outcome<Invitation>> {
+    let token = admin.region().await?.operator.token(options.lifetime).await.map_err(failed)?;
+    Ok(Invitation::outcome("in the other cluster", options.lifetime, token, "region join NAME -"))
+}
+
+fn parse_fingerprint(text: &str) -> Result<Fingerprint, &'static str> {
+    from_hex(text).map(Fingerprint).ok_or("use 64 hexadecimal digits")
 }

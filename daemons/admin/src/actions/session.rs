@@ -1,6 +1,6 @@
 //! `mooseng cluster session`: lists the clients of a cluster, shows what they hold, and evicts them.
 
-use crate::action::{Action, Done, Outcome, done};
+use crate::action::{Done, Outcome, done};
 use crate::actions::upgrade::own_levels;
 use crate::consent::Consent;
 use crate::context::{Admin, Surface};
@@ -22,13 +22,9 @@ const EVICT_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Args)]
 pub struct SessionLs {}
 
-impl Action for SessionLs {
-    type Reply = Sessions;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Sessions>> {
-        let all = list(&mut admin.leader(), admin.surface).await?;
-        Ok(Outcome::new(Sessions { sessions: all.iter().map(ListedSession::of).collect() }, lines(&all)))
-    }
+pub(crate) async fn ls(admin: &Admin, _: SessionLs) -> Result<Outcome<Sessions>> {
+    let all = list(&mut admin.leader(), admin.surface).await?;
+    Ok(Outcome::new(Sessions { sessions: all.iter().map(ListedSession::of).collect() }, lines(&all)))
 }
 
 /// Show what a session has open, locked or delegated, what it waits for, and who waits for its files
@@ -39,22 +35,17 @@ pub struct SessionShow {
     session: u64,
 }
 
-impl Action for SessionShow {
-    type Reply = SessionHoldings;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<SessionHoldings>> {
-        let mut leader = admin.leader();
-        let mut listed = list(&mut leader, admin.surface).await?;
-        listed.retain(|status| status.session == self.session);
-        let holders = Holders::fetch(leader.route(), Subject::Session(self.session)).await?;
-        let reply =
-            SessionHoldings { session: listed.first().map(ListedSession::of), holdings: holders.reply() };
-        Ok(Outcome::new(
-            reply,
-            [lines(&listed), vec![String::new()], holders.lines("it has nothing open, locked or delegated")]
-                .concat(),
-        ))
-    }
+pub(crate) async fn show(admin: &Admin, options: SessionShow) -> Result<Outcome<SessionHoldings>> {
+    let mut leader = admin.leader();
+    let mut listed = list(&mut leader, admin.surface).await?;
+    listed.retain(|status| status.session == options.session);
+    let holders = Holders::fetch(leader.route(), Subject::Session(options.session)).await?;
+    let reply = SessionHoldings { session: listed.first().map(ListedSession::of), holdings: holders.reply() };
+    Ok(Outcome::new(
+        reply,
+        [lines(&listed), vec![String::new()], holders.lines("it has nothing open, locked or delegated")]
+            .concat(),
+    ))
 }
 
 /// End a session as soon as its leases have expired, and release its locks and open files
@@ -67,39 +58,31 @@ pub struct SessionEvict {
     consent: Consent,
 }
 
-impl Action for SessionEvict {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let Self { session, consent } = self;
-        let leader = &mut admin.leader();
-        if consent.has_audience(admin.surface)
-            && let Some(status) =
-                list(leader, admin.surface).await?.into_iter().find(|status| status.session == session)
-        {
-            lines(&[status]).iter().try_for_each(|line| admin.surface.say(line))?;
-            consent
-                .ask(
-                    admin.surface,
-                    "This client loses its locks, and may lose writes that it has not synced.",
-                )
-                .await?;
-        }
-        consent.announce("There is no such session.")?;
-        // A new leader does not know of the request.
-        let (request, mut existed) = (EvictSessionRequest { session }, false);
-        while leader.call(async |admin, deadline| admin.evict_session(&request, deadline).await).await?.exists
-        {
-            existed = true;
-            tokio::time::sleep(EVICT_PAUSE).await;
-        }
-        if !existed {
-            return Err(AdminError::Other(format!(
-                "session {session} does not exist; see `mooseng cluster session ls`"
-            )));
-        }
-        done(format_args!("session {session} has ended; a client that still runs opens a new one"))
+pub(crate) async fn evict(admin: &Admin, options: SessionEvict) -> Result<Outcome<Done>> {
+    let SessionEvict { session, consent } = options;
+    let leader = &mut admin.leader();
+    if consent.has_audience(admin.surface)
+        && let Some(status) =
+            list(leader, admin.surface).await?.into_iter().find(|status| status.session == session)
+    {
+        lines(&[status]).iter().try_for_each(|line| admin.surface.say(line))?;
+        consent
+            .ask(admin.surface, "This client loses its locks, and may lose writes that it has not synced.")
+            .await?;
     }
+    consent.announce("There is no such session.")?;
+    // A new leader does not know of the request.
+    let (request, mut existed) = (EvictSessionRequest { session }, false);
+    while leader.call(async |admin, deadline| admin.evict_session(&request, deadline).await).await?.exists {
+        existed = true;
+        tokio::time::sleep(EVICT_PAUSE).await;
+    }
+    if !existed {
+        return Err(AdminError::Other(format!(
+            "session {session} does not exist; see `mooseng cluster session ls`"
+        )));
+    }
+    done(format_args!("session {session} has ended; a client that still runs opens a new one"))
 }
 
 /// Describes this process for `cluster session ls`.

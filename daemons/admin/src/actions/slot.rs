@@ -2,7 +2,7 @@
 
 pub mod moving;
 
-use crate::action::{Action, Outcome};
+use crate::action::Outcome;
 use crate::context::Admin;
 use crate::error::Result;
 use crate::namespace::Namespace;
@@ -28,16 +28,12 @@ pub struct SlotLs {
     slots: Vec<SlotArgument>,
 }
 
-impl Action for SlotLs {
-    type Reply = SlotOwners;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<SlotOwners>> {
-        let namespace = &admin.namespace().await?;
-        if self.slots.is_empty() {
-            Ok(list(&namespace.session.slot_map().slots))
-        } else {
-            locate(namespace, self.slots).await
-        }
+pub(crate) async fn ls(admin: &Admin, options: SlotLs) -> Result<Outcome<SlotOwners>> {
+    let namespace = &admin.namespace().await?;
+    if options.slots.is_empty() {
+        Ok(list(&namespace.session.slot_map().slots))
+    } else {
+        locate(namespace, options.slots).await
     }
 }
 
@@ -73,14 +69,10 @@ pub struct SlotMove {
     to: u64,
 }
 
-impl Action for SlotMove {
-    type Reply = Moved;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Moved>> {
-        let slots = resolve(&admin.namespace().await?, self.slots).await?;
-        let slots = slots.into_iter().map(|(slot, _)| slot.get().into()).collect();
-        Ok(Mover::new(admin).move_all(slots, self.to).await?.outcome())
-    }
+pub(crate) async fn move_slots(admin: &Admin, options: SlotMove) -> Result<Outcome<Moved>> {
+    let slots = resolve(&admin.namespace().await?, options.slots).await?;
+    let slots = slots.into_iter().map(|(slot, _)| slot.get().into()).collect();
+    Ok(Mover::new(admin).move_all(slots, options.to).await?.outcome())
 }
 
 /// Show the size and the load of each group, or switch the balancer that adds, fills and removes groups
@@ -91,24 +83,20 @@ pub struct SlotBalance {
     switch: Option<String>,
 }
 
-impl Action for SlotBalance {
-    type Reply = Balancer;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Balancer>> {
-        let SlotBalanceReply { on, groups, .. } =
-            Mover::new(admin).balance(self.switch.map(|switch| switch == "on")).await?;
-        let rows = groups
-            .iter()
-            .map(|size| [size.group.to_string(), human_size(size.memory_bytes), size.load.to_string()]);
-        let mut lines = vec![format!("the balancer is {}", if on { "on" } else { "off" })];
-        lines.extend(table(["GROUP", "MEMORY", "CHANGES/S"], rows));
-        let groups = groups.iter().map(|size| GroupLoad {
-            group: size.group,
-            memory_bytes: size.memory_bytes,
-            load: size.load,
-        });
-        Ok(Outcome::new(Balancer { on, groups: groups.collect() }, lines))
-    }
+pub(crate) async fn balance(admin: &Admin, options: SlotBalance) -> Result<Outcome<Balancer>> {
+    let SlotBalanceReply { on, groups, .. } =
+        Mover::new(admin).balance(options.switch.map(|switch| switch == "on")).await?;
+    let rows = groups
+        .iter()
+        .map(|size| [size.group.to_string(), human_size(size.memory_bytes), size.load.to_string()]);
+    let mut lines = vec![format!("the balancer is {}", if on { "on" } else { "off" })];
+    lines.extend(table(["GROUP", "MEMORY", "CHANGES/S"], rows));
+    let groups = groups.iter().map(|size| GroupLoad {
+        group: size.group,
+        memory_bytes: size.memory_bytes,
+        load: size.load,
+    });
+    Ok(Outcome::new(Balancer { on, groups: groups.collect() }, lines))
 }
 
 #[derive(Clone, Serialize, ToSchema)]

@@ -3,7 +3,7 @@
 pub mod diff;
 pub mod schedule;
 
-use crate::action::{Action, Done, Outcome, done};
+use crate::action::{Done, Outcome, done};
 use crate::consent::Consent;
 use crate::context::Admin;
 use crate::error::Result;
@@ -34,14 +34,10 @@ pub struct SnapshotCreate {
     name: Name,
 }
 
-impl Action for SnapshotCreate {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        admin.note_subject(client(admin).create(&root_at(&self.path), &self.name).await?.root);
-        let directory = path_text(&self.path.to_bytes());
-        done(format_args!("created {directory}{VIEWS_NAME}/snapshots/{}", path_text(self.name.as_bytes())))
-    }
+pub(crate) async fn create(admin: &Admin, options: SnapshotCreate) -> Result<Outcome<Done>> {
+    admin.note_subject(client(admin).create(&root_at(&options.path), &options.name).await?.root);
+    let directory = path_text(&options.path.to_bytes());
+    done(format_args!("created {directory}{VIEWS_NAME}/snapshots/{}", path_text(options.name.as_bytes())))
 }
 
 /// Remove a snapshot for good
@@ -56,23 +52,17 @@ pub struct SnapshotRm {
     consent: Consent,
 }
 
-impl Action for SnapshotRm {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let mut client = client(admin);
-        let snapshot = client.find_only(&root_at(&self.path), &self.name).await?;
-        let subject = format!("the snapshot {} of {}", path_text(self.name.as_bytes()), self.path);
-        self.consent
-            .ask(
-                admin.surface,
-                &format!("This removes {subject}, taken at {}, for good.", utc(snapshot.time)),
-            )
-            .await?;
-        admin.note_subject(snapshot.root);
-        client.remove_found(&snapshot).await?;
-        done(format_args!("removed {subject}"))
-    }
+pub(crate) async fn rm(admin: &Admin, options: SnapshotRm) -> Result<Outcome<Done>> {
+    let mut client = client(admin);
+    let snapshot = client.find_only(&root_at(&options.path), &options.name).await?;
+    let subject = format!("the snapshot {} of {}", path_text(options.name.as_bytes()), options.path);
+    options
+        .consent
+        .ask(admin.surface, &format!("This removes {subject}, taken at {}, for good.", utc(snapshot.time)))
+        .await?;
+    admin.note_subject(snapshot.root);
+    client.remove_found(&snapshot).await?;
+    done(format_args!("removed {subject}"))
 }
 
 /// List the snapshots of a directory, or of all
@@ -82,23 +72,19 @@ pub struct SnapshotLs {
     path: Option<NsPath>,
 }
 
-impl Action for SnapshotLs {
-    type Reply = Snapshots;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Snapshots>> {
-        let root = self.path.as_ref().map(root_at);
-        let mut all = client(admin).list(root.as_ref()).await?;
-        if root.is_none() {
-            all.sort_by(|one, other| one.path.cmp(&other.path));
-        }
-        let schedules = match schedules(admin, root.as_ref()).await {
-            // Snapshots outlive their directory.
-            Err(SnapshotError::Refused(..)) => Vec::new(),
-            listed => listed?.iter().map(ScheduleState::of).collect(),
-        };
-        let reply = Snapshots { snapshots: all.iter().map(SnapshotEntry::of).collect(), schedules };
-        Ok(Outcome::new(reply, table(["PATH", "NAME", "TAKEN", "BY", "HOLDS"], all.iter().map(row))))
+pub(crate) async fn ls(admin: &Admin, options: SnapshotLs) -> Result<Outcome<Snapshots>> {
+    let root = options.path.as_ref().map(root_at);
+    let mut all = client(admin).list(root.as_ref()).await?;
+    if root.is_none() {
+        all.sort_by(|one, other| one.path.cmp(&other.path));
     }
+    let schedules = match schedules(admin, root.as_ref()).await {
+        // Snapshots outlive their directory.
+        Err(SnapshotError::Refused(..)) => Vec::new(),
+        listed => listed?.iter().map(ScheduleState::of).collect(),
+    };
+    let reply = Snapshots { snapshots: all.iter().map(SnapshotEntry::of).collect(), schedules };
+    Ok(Outcome::new(reply, table(["PATH", "NAME", "TAKEN", "BY", "HOLDS"], all.iter().map(row))))
 }
 
 #[derive(Clone, Serialize, ToSchema)]

@@ -1,6 +1,6 @@
 //! `mooseng status`: asks all servers, and judges their replies. The exit code is the health, as monitoring plugins report it.
 
-use crate::action::{Action, Outcome, Stream};
+use crate::action::{Outcome, Stream};
 use crate::context::Admin;
 use crate::error::Result;
 use crate::status::{ClusterStatus, text};
@@ -26,25 +26,21 @@ pub struct ShowStatus {
     watch: bool,
 }
 
-impl Action for ShowStatus {
-    type Reply = ClusterStatus;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<ClusterStatus>> {
-        loop {
-            let survey = admin.survey().await?;
-            let verdict = Verdict::of(&survey);
-            let status = ClusterStatus::of(&survey, &verdict);
-            let mut lines = text::summary(&verdict);
-            if self.verbose {
-                lines.extend(text::servers(&survey));
-            }
-            if !self.watch {
-                return Ok(Outcome { exit_code: verdict.level() as u8, ..Outcome::new(status, lines) });
-            }
-            let clear = if std::io::stdout().is_terminal() { CLEAR_SCREEN } else { "" };
-            let screen = format!("{clear}{}\nas of {}\n\n", lines.join("\n"), utc(admin.env.clock().wall()));
-            Stream::new(admin).push(admin, status, screen.as_bytes())?;
-            sleep(&admin.env, WATCH_PAUSE).await;
+pub(crate) async fn show(admin: &Admin, options: ShowStatus) -> Result<Outcome<ClusterStatus>> {
+    loop {
+        let survey = admin.survey().await?;
+        let verdict = Verdict::of(&survey);
+        let status = ClusterStatus::of(&survey, &verdict);
+        let mut lines = text::summary(&verdict);
+        if options.verbose {
+            lines.extend(text::servers(&survey));
         }
+        if !options.watch {
+            return Ok(Outcome { exit_code: verdict.level() as u8, ..Outcome::new(status, lines) });
+        }
+        let clear = if std::io::stdout().is_terminal() { CLEAR_SCREEN } else { "" };
+        let screen = format!("{clear}{}\nas of {}\n\n", lines.join("\n"), utc(admin.env.clock().wall()));
+        Stream::new(admin).push(admin, status, screen.as_bytes())?;
+        sleep(&admin.env, WATCH_PAUSE).await;
     }
 }

@@ -1,6 +1,6 @@
 //! Creates and ends the tokens of hosts, users and services.
 
-use crate::action::{Action, Done, Outcome, done};
+use crate::action::{Done, Outcome, done};
 use crate::actions::host::hosts::{call_hosts, find_host, list_hosts};
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
@@ -75,15 +75,10 @@ pub struct TokenCreate {
     may: Vec<String>,
 }
 
-impl Action for TokenCreate {
-    type Reply = Invitation;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Invitation>> {
-        let Self { principal, lifetime, may } = self;
-        let request =
-            CreateTokenRequest { may, ..token_request(&Grant::Client(principal.clone()), 1, lifetime) };
-        invite(admin, &format!("on the computer of {principal}"), &request, "token redeem -").await
-    }
+pub(crate) async fn create(admin: &Admin, options: TokenCreate) -> Result<Outcome<Invitation>> {
+    let TokenCreate { principal, lifetime, may } = options;
+    let request = CreateTokenRequest { may, ..token_request(&Grant::Client(principal.clone()), 1, lifetime) };
+    invite(admin, &format!("on the computer of {principal}"), &request, "token redeem -").await
 }
 
 /// Print the command with which further hosts join
@@ -106,23 +101,19 @@ pub struct HostToken {
     host: Option<String>,
 }
 
-impl Action for HostToken {
-    type Reply = Invitation;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Invitation>> {
-        let leader = &mut admin.leader();
-        let (grant, place) = match &self.host {
-            Some(name) => {
-                let host = find_host(leader, name).await?;
-                (Grant::Readmission(ServerId(host.number)), host.name)
-            }
-            None => {
-                let metadata = has_metadata(leader, &self).await?;
-                (Grant::Hosts { metadata }, new_hosts(self.uses, metadata))
-            }
-        };
-        invite(admin, &format!("on {place}"), &token_request(&grant, self.uses, self.lifetime), JOIN).await
-    }
+pub(crate) async fn create_for_hosts(admin: &Admin, options: HostToken) -> Result<Outcome<Invitation>> {
+    let leader = &mut admin.leader();
+    let (grant, place) = match &options.host {
+        Some(name) => {
+            let host = find_host(leader, name).await?;
+            (Grant::Readmission(ServerId(host.number)), host.name)
+        }
+        None => {
+            let metadata = has_metadata(leader, &options).await?;
+            (Grant::Hosts { metadata }, new_hosts(options.uses, metadata))
+        }
+    };
+    invite(admin, &format!("on {place}"), &token_request(&grant, options.uses, options.lifetime), JOIN).await
 }
 
 /// Print the command with which a new host takes the place of an old one
@@ -132,13 +123,9 @@ pub struct HostReplace {
     host: String,
 }
 
-impl Action for HostReplace {
-    type Reply = Invitation;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Invitation>> {
-        let grant = Grant::Replacement(ServerId(find_host(&mut admin.leader(), &self.host).await?.number));
-        invite(admin, "on the new host", &token_request(&grant, 1, TOKEN_LIFETIME), JOIN).await
-    }
+pub(crate) async fn replace_host(admin: &Admin, options: HostReplace) -> Result<Outcome<Invitation>> {
+    let grant = Grant::Replacement(ServerId(find_host(&mut admin.leader(), &options.host).await?.number));
+    invite(admin, "on the new host", &token_request(&grant, 1, TOKEN_LIFETIME), JOIN).await
 }
 
 /// End a token of any kind
@@ -148,30 +135,26 @@ pub struct TokenRm {
     token: TokenText,
 }
 
-impl Action for TokenRm {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let leader = &mut admin.leader();
-        let hash = match from_hex(&self.token.0) {
-            Some(id) => super::credential::find_token(leader, id).await?,
-            None => self
-                .token
-                .0
-                .parse::<Token>()
-                .map_err(|error| AdminError::Usage(error.to_string()))?
-                .secret
-                .hash()
-                .to_vec()
-                .into(),
-        };
-        let request = RevokeIdentityRequest {
-            force: false,
-            subject: Some(revoke_identity_request::Subject::TokenHash(hash)),
-        };
-        call_hosts(leader, async |client, deadline| client.revoke_identity(&request, deadline).await).await?;
-        done("the token is no longer valid; `mooseng host ls` shows which hosts have joined")
-    }
+pub(crate) async fn rm(admin: &Admin, options: TokenRm) -> Result<Outcome<Done>> {
+    let leader = &mut admin.leader();
+    let hash = match from_hex(&options.token.0) {
+        Some(id) => super::credential::find_token(leader, id).await?,
+        None => options
+            .token
+            .0
+            .parse::<Token>()
+            .map_err(|error| AdminError::Usage(error.to_string()))?
+            .secret
+            .hash()
+            .to_vec()
+            .into(),
+    };
+    let request = RevokeIdentityRequest {
+        force: false,
+        subject: Some(revoke_identity_request::Subject::TokenHash(hash)),
+    };
+    call_hosts(leader, async |client, deadline| client.revoke_identity(&request, deadline).await).await?;
+    done("the token is no longer valid; `mooseng host ls` shows which hosts have joined")
 }
 
 pub fn parse_person(text: &str) -> Result<Principal, String> {

@@ -2,7 +2,7 @@
 
 pub mod listing;
 
-use crate::action::{Action, Done, Outcome, done};
+use crate::action::{Done, Outcome, done};
 use crate::consent::Consent;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
@@ -29,19 +29,15 @@ pub struct TrashShow {
     path: NsPath,
 }
 
-impl Action for TrashShow {
-    type Reply = TrashRetention;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<TrashRetention>> {
-        let namespace = &admin.namespace().await?;
-        let directory = namespace.find_directory(&self.path).await?;
-        match namespace.query(&self.path, Query::Usage { directory }).await? {
-            Answer::Usage { retention, .. } => Ok(Outcome::line(
-                TrashRetention { path: self.path.to_string(), retention_seconds: retention.0 },
-                retention_text(retention),
-            )),
-            other => Err(unexpected_reply(&other)),
-        }
+pub(crate) async fn show(admin: &Admin, options: TrashShow) -> Result<Outcome<TrashRetention>> {
+    let namespace = &admin.namespace().await?;
+    let directory = namespace.find_directory(&options.path).await?;
+    match namespace.query(&options.path, Query::Usage { directory }).await? {
+        Answer::Usage { retention, .. } => Ok(Outcome::line(
+            TrashRetention { path: options.path.to_string(), retention_seconds: retention.0 },
+            retention_text(retention),
+        )),
+        other => Err(unexpected_reply(&other)),
     }
 }
 
@@ -67,27 +63,23 @@ pub struct TrashSet {
     recursive: bool,
 }
 
-impl Action for TrashSet {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let Self { path, retention, recursive } = self;
-        let namespace = &admin.namespace().await?;
-        let directory = namespace.find_directory(&path).await?;
-        admin.note_subject(directory);
-        let subject = if recursive {
-            walk(namespace, &path, directory, TrashTask::Set(retention)).await?;
-            "all directories below it"
-        } else {
-            namespace.change(&path, Op::SetRetention { directory, retention }).await?;
-            "its new subdirectories"
-        };
-        let kept = match retention {
-            Retention::OFF => "no removed files".to_owned(),
-            _ => format!("removed files for {}", retention_text(retention)),
-        };
-        done(format_args!("{path} and {subject} keep {kept}"))
-    }
+pub(crate) async fn set(admin: &Admin, options: TrashSet) -> Result<Outcome<Done>> {
+    let TrashSet { path, retention, recursive } = options;
+    let namespace = &admin.namespace().await?;
+    let directory = namespace.find_directory(&path).await?;
+    admin.note_subject(directory);
+    let subject = if recursive {
+        walk(namespace, &path, directory, TrashTask::Set(retention)).await?;
+        "all directories below it"
+    } else {
+        namespace.change(&path, Op::SetRetention { directory, retention }).await?;
+        "its new subdirectories"
+    };
+    let kept = match retention {
+        Retention::OFF => "no removed files".to_owned(),
+        _ => format!("removed files for {}", retention_text(retention)),
+    };
+    done(format_args!("{path} and {subject} keep {kept}"))
 }
 
 /// Delete a removed file or tree for good, or all the trash in and below a directory
@@ -99,43 +91,38 @@ pub struct TrashPurge {
     consent: Consent,
 }
 
-impl Action for TrashPurge {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let Self { path, consent } = self;
-        let namespace = &admin.namespace().await?;
-        let live = match namespace.find_directory(&path).await {
-            Ok(directory) => Some(directory),
-            Err(AdminError::Refused { refusal: Refusal::NotFound | Refusal::NotDirectory, .. }) => None,
-            Err(other) => return Err(other),
-        };
-        let below = if live.is_some() { ", and the trash of all users in it and below it" } else { "" };
-        let effect =
-            format!("This deletes all removed files and trees that were called {path}{below}, for good.");
-        consent.ask(admin.surface, &effect).await?;
-        live.into_iter().for_each(|directory| admin.note_subject(directory));
-        let mut names = purge_name(namespace, &path).await?;
-        match (live, path.split_last()) {
-            (Some(directory), _) => names += walk(namespace, &path, directory, TrashTask::Purge).await?,
-            (None, Some((parent, _))) if names == 0 => {
-                return Err(AdminError::Other(format!(
-                    "{path}: not in the trash; see `mooseng trash ls {parent}`"
-                )));
-            }
-            (None, _) => {}
+pub(crate) async fn purge(admin: &Admin, TrashPurge { path, consent }: TrashPurge) -> Result<Outcome<Done>> {
+    let namespace = &admin.namespace().await?;
+    let live = match namespace.find_directory(&path).await {
+        Ok(directory) => Some(directory),
+        Err(AdminError::Refused { refusal: Refusal::NotFound | Refusal::NotDirectory, .. }) => None,
+        Err(other) => return Err(other),
+    };
+    let below = if live.is_some() { ", and the trash of all users in it and below it" } else { "" };
+    let effect =
+        format!("This deletes all removed files and trees that were called {path}{below}, for good.");
+    consent.ask(admin.surface, &effect).await?;
+    live.into_iter().for_each(|directory| admin.note_subject(directory));
+    let mut names = purge_name(namespace, &path).await?;
+    match (live, path.split_last()) {
+        (Some(directory), _) => names += walk(namespace, &path, directory, TrashTask::Purge).await?,
+        (None, Some((parent, _))) if names == 0 => {
+            return Err(AdminError::Other(format!(
+                "{path}: not in the trash; see `mooseng trash ls {parent}`"
+            )));
         }
-        if namespace.session.last_early_purge().await?.is_some() {
-            if live == Some(InodeId::ROOT) {
-                namespace.session.purge_all_trash().await?.map_err(|refusal| refused(&path, refusal))?;
-            } else {
-                namespace.admin.surface.warn(
-                        "warning: an early purge may have left files without their names; they stay until they expire, or until `mooseng trash purge /`",
-                    );
-            }
-        }
-        done(format_args!("purged {}", count(names, "name")))
+        (None, _) => {}
     }
+    if namespace.session.last_early_purge().await?.is_some() {
+        if live == Some(InodeId::ROOT) {
+            namespace.session.purge_all_trash().await?.map_err(|refusal| refused(&path, refusal))?;
+        } else {
+            namespace.admin.surface.warn(
+                    "warning: an early purge may have left files without their names; they stay until they expire, or until `mooseng trash purge /`",
+                );
+        }
+    }
+    done(format_args!("purged {}", count(names, "name")))
 }
 
 fn retention(text: &str) -> Result<Retention, String> {

@@ -2,7 +2,7 @@
 
 pub mod status;
 
-use crate::action::{Action, Done, Outcome, done};
+use crate::action::{Done, Outcome, done};
 use crate::actions::host::chunk_servers::report;
 use crate::consent::Consent;
 use crate::context::Admin;
@@ -16,26 +16,22 @@ use mooseng_net::proto::upgrade::{FinishUpgradeRequest, UpgradeClient, UpgradeSt
 #[derive(Args)]
 pub struct UpgradeShow {}
 
-impl Action for UpgradeShow {
-    type Reply = status::UpgradeState;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<status::UpgradeState>> {
-        let leader = &mut admin.leader();
-        let reply = leader
-            .call(async |admin, deadline| {
-                let client = UpgradeClient::new(admin.channel().clone());
-                client.upgrade_status(&UpgradeStatusRequest {}, deadline).await
-            })
-            .await?;
-        let sessions = super::session::list(leader, admin.surface).await?;
-        let clients = sessions.into_iter().filter_map(|session| session.client);
-        let mounts: Vec<_> = clients.filter(|client| !client.mount_point.is_empty()).collect();
-        let has_large_host = reply.servers.iter().any(|server| server.disks.len() > 1);
-        let warning = if has_large_host { status::pause_warning(&report(leader).await?) } else { None };
-        let mut lines = Vec::from_iter(warning.iter().map(|warning| format!("warning: {warning}")));
-        lines.extend(status::lines(&reply, &mounts));
-        Ok(Outcome::new(status::UpgradeState::of(&reply, &mounts, warning), lines))
-    }
+pub(crate) async fn show(admin: &Admin, _: UpgradeShow) -> Result<Outcome<status::UpgradeState>> {
+    let leader = &mut admin.leader();
+    let reply = leader
+        .call(async |admin, deadline| {
+            let client = UpgradeClient::new(admin.channel().clone());
+            client.upgrade_status(&UpgradeStatusRequest {}, deadline).await
+        })
+        .await?;
+    let sessions = super::session::list(leader, admin.surface).await?;
+    let clients = sessions.into_iter().filter_map(|session| session.client);
+    let mounts: Vec<_> = clients.filter(|client| !client.mount_point.is_empty()).collect();
+    let has_large_host = reply.servers.iter().any(|server| server.disks.len() > 1);
+    let warning = if has_large_host { status::pause_warning(&report(leader).await?) } else { None };
+    let mut lines = Vec::from_iter(warning.iter().map(|warning| format!("warning: {warning}")));
+    lines.extend(status::lines(&reply, &mounts));
+    Ok(Outcome::new(status::UpgradeState::of(&reply, &mounts, warning), lines))
 }
 
 /// Let the servers write the formats of their build; older builds cannot run afterwards
@@ -45,37 +41,34 @@ pub struct UpgradeFinish {
     consent: Consent,
 }
 
-impl Action for UpgradeFinish {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        self.consent
-            .ask(
-                admin.surface,
-                "The servers will write the formats of their build. No older build can run afterwards.",
-            )
-            .await?;
-        let mut leader = admin.leader();
-        let reply = leader
-            .call(async |admin, deadline| {
-                let client = UpgradeClient::new(admin.channel().clone());
-                client.finish_upgrade(&FinishUpgradeRequest {}, deadline).await
-            })
-            .await?;
-        if !reply.refusal.is_empty() {
-            return Err(AdminError::Other(format!(
-                "{}; see `mooseng cluster upgrade show`",
-                escaped(&reply.refusal)
-            )));
-        }
-        let formats = format!("the formats of {} (level {})", escaped(&reply.build), reply.level);
-        done(match reply.raised {
-            true => {
-                format!("servers now write {formats}; returning to an older version is no longer possible")
-            }
-            false => format!("servers already write {formats}"),
+pub(crate) async fn finish(admin: &Admin, options: UpgradeFinish) -> Result<Outcome<Done>> {
+    options
+        .consent
+        .ask(
+            admin.surface,
+            "The servers will write the formats of their build. No older build can run afterwards.",
+        )
+        .await?;
+    let mut leader = admin.leader();
+    let reply = leader
+        .call(async |admin, deadline| {
+            let client = UpgradeClient::new(admin.channel().clone());
+            client.finish_upgrade(&FinishUpgradeRequest {}, deadline).await
         })
+        .await?;
+    if !reply.refusal.is_empty() {
+        return Err(AdminError::Other(format!(
+            "{}; see `mooseng cluster upgrade show`",
+            escaped(&reply.refusal)
+        )));
     }
+    let formats = format!("the formats of {} (level {})", escaped(&reply.build), reply.level);
+    done(match reply.raised {
+        true => {
+            format!("servers now write {formats}; returning to an older version is no longer possible")
+        }
+        false => format!("servers already write {formats}"),
+    })
 }
 
 /// The levels that this binary supports.

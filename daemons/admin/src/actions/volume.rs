@@ -5,11 +5,11 @@ pub mod conflict;
 pub mod limits;
 pub mod orders;
 
-use crate::action::{Action, Outcome};
+use crate::action::Outcome;
 use crate::actions::federation::describe_regions;
 use crate::context::Admin;
 use crate::error::Result;
-use crate::regions::{Regions, VolumeState, mode_name};
+use crate::regions::{VolumeState, mode_name};
 use crate::words::{human_duration, human_size, or_dash, table};
 use clap::Args;
 use serde::Serialize;
@@ -19,20 +19,8 @@ use utoipa::ToSchema;
 #[derive(Args)]
 pub struct VolumeLs {}
 
-impl Action for VolumeLs {
-    type Reply = Volumes;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Volumes>> {
-        Ok(list(&describe_regions(admin).await?))
-    }
-}
-
-#[derive(Clone, Serialize, ToSchema)]
-pub struct Volumes {
-    volumes: Vec<VolumeState>,
-}
-
-fn list(regions: &Regions) -> Outcome<Volumes> {
+pub(crate) async fn ls(admin: &Admin, _: VolumeLs) -> Result<Outcome<Volumes>> {
+    let regions = describe_regions(admin).await?;
     let rows = regions.volumes.iter().map(|volume| {
         let lag = volume.slowest();
         [
@@ -50,8 +38,11 @@ fn list(regions: &Regions) -> Outcome<Volumes> {
         ]
     });
     let header = ["NUMBER", "VOLUME", "MODE", "STATE", "HOME", "LAG", "BACKLOG", "CONFLICTS", "ALSO IN"];
-    Outcome::new(
-        Volumes { volumes: regions.volumes.iter().map(VolumeState::of).collect() },
-        table(header, rows),
-    )
+    let volumes = regions.volumes.iter().map(VolumeState::of).collect();
+    Ok(Outcome::new(Volumes { volumes }, table(header, rows)))
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct Volumes {
+    volumes: Vec<VolumeState>,
 }

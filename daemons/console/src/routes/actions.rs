@@ -45,7 +45,7 @@ pub(super) struct Route {
 
 pub(super) fn all() -> Vec<Route> {
     let mut routes = Vec::new();
-    for action in ACTIONS {
+    for action in ACTIONS.iter() {
         if action.effect != Effect::Changes {
             routes.push(Route { action, is_post: false });
         }

@@ -1,6 +1,6 @@
 //! `mooseng class create` and `ls`.
 
-use crate::action::{Action, Done, Outcome, done};
+use crate::action::{Done, Outcome, done};
 use crate::classes::{Class, ClassSummary, ratio, summaries};
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
@@ -31,52 +31,42 @@ pub struct ClassCreate {
     force: bool,
 }
 
-impl Action for ClassCreate {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let Self { name, stages, since, key, force } = &self;
-        let new = ClassDefinition::parse(name, stages, *since, key.as_deref()).map_err(AdminError::Other)?;
-        let classes = admin.namespace().await?.classes().await?;
-        mooseng_net::classes::define(admin.leader().route(), &new, *force).await?;
-        done(match classes.0.values().find(|old| old.name == *name) {
-            None => format!("defined {name}; use it with `mooseng class set -r PATH {name}`"),
-            Some(old) if *old == new => format!("{name} has this definition already"),
-            Some(old) if old.key != new.key => format!(
-                "redefined {name}; its data will get the new key, also in snapshots and the trash; it was {}",
-                arguments(old)
-            ),
-            Some(old) => format!("redefined {name}, and its data will follow; it was {}", arguments(old)),
-        })
-    }
+pub(crate) async fn create(admin: &Admin, options: ClassCreate) -> Result<Outcome<Done>> {
+    let ClassCreate { name, stages, since, key, force } = &options;
+    let new = ClassDefinition::parse(name, stages, *since, key.as_deref()).map_err(AdminError::Other)?;
+    let classes = admin.namespace().await?.classes().await?;
+    mooseng_net::classes::define(admin.leader().route(), &new, *force).await?;
+    done(match classes.0.values().find(|old| old.name == *name) {
+        None => format!("defined {name}; use it with `mooseng class set -r PATH {name}`"),
+        Some(old) if *old == new => format!("{name} has this definition already"),
+        Some(old) if old.key != new.key => format!(
+            "redefined {name}; its data will get the new key, also in snapshots and the trash; it was {}",
+            arguments(old)
+        ),
+        Some(old) => format!("redefined {name}, and its data will follow; it was {}", arguments(old)),
+    })
 }
 
 /// List the classes, with the data in each stage
 #[derive(Args)]
 pub struct ClassLs {}
 
-impl Action for ClassLs {
-    type Reply = ClassList;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<ClassList>> {
-        let mut leader = admin.leader();
-        let call = leader.call(async |admin, deadline| {
-            let reply = admin.health(&HealthRequest { brief: true }, deadline).await?;
-            reply.report.ok_or_else(|| CallError::Status(Status::not_leader(None)))
-        });
-        let report = call.await?;
-        if let Some(silent) = silent_groups(&report.silent_groups) {
-            admin
-                .surface
-                .warn(format_args!("warning: {silent}, so the sizes are too low; see `mooseng status`"));
-        }
-        let all = summaries(&report);
-        let lines = table(
-            ["CLASS", "STAGE", "SIZE", "RATIO", "DUE", "MISPLACED", "AGE FROM", "KEY"],
-            all.iter().flat_map(rows),
-        );
-        Ok(Outcome::new(ClassList { classes: crate::classes::list(all) }, lines))
+pub(crate) async fn ls(admin: &Admin, _: ClassLs) -> Result<Outcome<ClassList>> {
+    let mut leader = admin.leader();
+    let call = leader.call(async |admin, deadline| {
+        let reply = admin.health(&HealthRequest { brief: true }, deadline).await?;
+        reply.report.ok_or_else(|| CallError::Status(Status::not_leader(None)))
+    });
+    let report = call.await?;
+    if let Some(silent) = silent_groups(&report.silent_groups) {
+        admin.surface.warn(format_args!("warning: {silent}, so the sizes are too low; see `mooseng status`"));
     }
+    let all = summaries(&report);
+    let lines = table(
+        ["CLASS", "STAGE", "SIZE", "RATIO", "DUE", "MISPLACED", "AGE FROM", "KEY"],
+        all.iter().flat_map(rows),
+    );
+    Ok(Outcome::new(ClassList { classes: crate::classes::list(all) }, lines))
 }
 
 #[derive(Clone, Serialize, ToSchema)]

@@ -1,6 +1,6 @@
 //! `mooseng file du`: the totals of directory trees, which the metadata servers keep up to date.
 
-use crate::action::{Action, Outcome};
+use crate::action::Outcome;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
 use crate::namespace::Namespace;
@@ -37,16 +37,12 @@ pub struct FileDu {
     depth: u8,
 }
 
-impl Action for FileDu {
-    type Reply = DirectoryUsage;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<DirectoryUsage>> {
-        let namespace = &admin.namespace().await?;
-        let usage =
-            measure(namespace, &self.path, namespace.find(&self.path).await?.inode, self.depth).await?;
-        let lines = table(["FILES", "DIRECTORIES", "SIZE", "PATH"], usage.rows().into_iter());
-        Ok(Outcome::new(usage, lines))
-    }
+pub(crate) async fn du(admin: &Admin, options: FileDu) -> Result<Outcome<DirectoryUsage>> {
+    let namespace = &admin.namespace().await?;
+    let usage =
+        measure(namespace, &options.path, namespace.find(&options.path).await?.inode, options.depth).await?;
+    let lines = table(["FILES", "DIRECTORIES", "SIZE", "PATH"], usage.rows().into_iter());
+    Ok(Outcome::new(usage, lines))
 }
 
 async fn measure(

@@ -1,7 +1,7 @@
 //! `mooseng file find`: lists the paths behind an ID, or those of files whose data are unreadable, at risk or incomplete.
 
 use super::which::{self, Id};
-use crate::action::{Action, Outcome, Stream};
+use crate::action::{Outcome, Stream};
 use crate::context::Admin;
 use crate::error::Result;
 use crate::holders::Holdings;
@@ -39,59 +39,54 @@ pub struct FileFind {
     null: bool,
 }
 
-impl Action for FileFind {
-    type Reply = Stream<FoundFile>;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Stream<FoundFile>>> {
-        if let Some(id) = self.id {
-            return which::run(admin, id).await;
-        }
-        let kind = self
-            .class
-            .zip(self.losses)
-            .map(|(class, losses)| SliceKind { class: class.to_raw(), bearable_losses: losses.into() });
-        let (filter, state) = match self {
-            Self { unreadable: true, .. } => (FileFilter::Unreadable, "unreadable"),
-            Self { incomplete: true, .. } => (FileFilter::Incomplete, "incomplete"),
-            Self { at_risk: true, .. } => (FileFilter::AtRisk, "at risk"),
-            _ => (FileFilter::Kind, "like that"),
-        };
-        let mut leader = admin.leader();
-        let mut request = FindFilesRequest { filter: filter.into(), kind, from: None };
-        let mut found = Stream::new(admin);
-        let mut skipped = 0_u64;
-        let mut is_empty = true;
-        loop {
-            let reply =
-                leader.call(async |admin, deadline| admin.find_files(&request, deadline).await).await?;
-            is_empty &= reply.paths.is_empty();
-            for path in reply.paths {
-                let text = if self.null {
-                    [&path[..], b"\0"].concat()
-                } else {
-                    format!("{}\n", path_text(&path)).into_bytes()
-                };
-                found.push(
-                    admin,
-                    FoundFile { path: Some(path_text(&path)), inode: None, holders: None },
-                    &text,
-                )?;
-            }
-            skipped = skipped.saturating_add(reply.skipped);
-            request.from = reply.next;
-            if request.from.is_none() || !found.wants_more(admin, 0) {
-                break;
-            }
-        }
-        found.complete &= skipped == 0;
-        if is_empty && skipped == 0 {
-            admin.surface.warn(format_args!("no file is {state}"));
-        }
-        let problem = (skipped > 0).then(|| {
-            format!("the list is incomplete; directories whose paths are too long to search: {skipped}")
-        });
-        Ok(found.finish().failing(1, problem))
+pub(crate) async fn find(admin: &Admin, options: FileFind) -> Result<Outcome<Stream<FoundFile>>> {
+    if let Some(id) = options.id {
+        return which::run(admin, id).await;
     }
+    let kind = options
+        .class
+        .zip(options.losses)
+        .map(|(class, losses)| SliceKind { class: class.to_raw(), bearable_losses: losses.into() });
+    let (filter, state) = match options {
+        FileFind { unreadable: true, .. } => (FileFilter::Unreadable, "unreadable"),
+        FileFind { incomplete: true, .. } => (FileFilter::Incomplete, "incomplete"),
+        FileFind { at_risk: true, .. } => (FileFilter::AtRisk, "at risk"),
+        _ => (FileFilter::Kind, "like that"),
+    };
+    let mut leader = admin.leader();
+    let mut request = FindFilesRequest { filter: filter.into(), kind, from: None };
+    let mut found = Stream::new(admin);
+    let mut skipped = 0_u64;
+    let mut is_empty = true;
+    loop {
+        let reply = leader.call(async |admin, deadline| admin.find_files(&request, deadline).await).await?;
+        is_empty &= reply.paths.is_empty();
+        for path in reply.paths {
+            let text = if options.null {
+                [&path[..], b"\0"].concat()
+            } else {
+                format!("{}\n", path_text(&path)).into_bytes()
+            };
+            found.push(
+                admin,
+                FoundFile { path: Some(path_text(&path)), inode: None, holders: None },
+                &text,
+            )?;
+        }
+        skipped = skipped.saturating_add(reply.skipped);
+        request.from = reply.next;
+        if request.from.is_none() || !found.wants_more(admin, 0) {
+            break;
+        }
+    }
+    found.complete &= skipped == 0;
+    if is_empty && skipped == 0 {
+        admin.surface.warn(format_args!("no file is {state}"));
+    }
+    let problem = (skipped > 0).then(|| {
+        format!("the list is incomplete; directories whose paths are too long to search: {skipped}")
+    });
+    Ok(found.finish().failing(1, problem))
 }
 
 #[derive(Clone, Serialize, ToSchema)]

@@ -1,6 +1,6 @@
 //! `mooseng file holders`: who has a file open, locked or delegated, and who waits.
 
-use crate::action::{Action, Outcome};
+use crate::action::Outcome;
 use crate::context::Admin;
 use crate::error::Result;
 use crate::holders::{Holders, Holdings, Subject};
@@ -14,12 +14,8 @@ pub struct FileHolders {
     path: NsPath,
 }
 
-impl Action for FileHolders {
-    type Reply = Holdings;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Holdings>> {
-        let holders =
-            Holders::fetch(admin.leader().route(), Subject::Path(self.path.to_bytes().into())).await?;
-        Ok(Outcome::new(holders.reply(), holders.lines("no client has it open, locked or cached")))
-    }
+pub(crate) async fn holders(admin: &Admin, options: FileHolders) -> Result<Outcome<Holdings>> {
+    let holders =
+        Holders::fetch(admin.leader().route(), Subject::Path(options.path.to_bytes().into())).await?;
+    Ok(Outcome::new(holders.reply(), holders.lines("no client has it open, locked or cached")))
 }

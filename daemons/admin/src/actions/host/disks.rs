@@ -1,6 +1,6 @@
 //! `mooseng disk ls`: lists the registered disks, host by host.
 
-use crate::action::{Action, Outcome};
+use crate::action::Outcome;
 use crate::actions::host::chunk_servers::report;
 use crate::actions::host::hosts::list_hosts;
 use crate::context::Admin;
@@ -72,21 +72,17 @@ impl<'a> DiskRow<'a> {
 #[derive(Args)]
 pub struct DiskLs {}
 
-impl Action for DiskLs {
-    type Reply = Disks;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Disks>> {
-        let leader = &mut admin.leader();
-        let hosts = list_hosts(leader).await?;
-        let disks = report(leader).await?.chunk_servers;
-        let mut rows = Vec::from_iter(disks.iter().map(|disk| DiskRow::new(&hosts, disk)));
-        rows.sort_by_key(|row| (row.disk.process, row.disk.server));
-        let header = ["HOST", "DISK", "NAME", "PATH", "KIND", "LABELS", "SIZE", "FREE", "STATE"];
-        Ok(Outcome::new(
-            Disks { disks: rows.iter().map(ListedDisk::of).collect() },
-            table(header, rows.iter().map(DiskRow::cells)),
-        ))
-    }
+pub(crate) async fn ls(admin: &Admin, _: DiskLs) -> Result<Outcome<Disks>> {
+    let leader = &mut admin.leader();
+    let hosts = list_hosts(leader).await?;
+    let disks = report(leader).await?.chunk_servers;
+    let mut rows = Vec::from_iter(disks.iter().map(|disk| DiskRow::new(&hosts, disk)));
+    rows.sort_by_key(|row| (row.disk.process, row.disk.server));
+    let header = ["HOST", "DISK", "NAME", "PATH", "KIND", "LABELS", "SIZE", "FREE", "STATE"];
+    Ok(Outcome::new(
+        Disks { disks: rows.iter().map(ListedDisk::of).collect() },
+        table(header, rows.iter().map(DiskRow::cells)),
+    ))
 }
 
 #[derive(Clone, Serialize, ToSchema)]

@@ -1,7 +1,7 @@
 //! `mooseng host drain`: moves all parts off chunk servers while they still serve.
 
 use super::chunk_servers::{Subject, call, resolve};
-use crate::action::{Action, Done, Outcome, all_done};
+use crate::action::{Done, Outcome, all_done};
 use crate::actions::host::chunk_servers::report;
 use crate::consent::Consent;
 use crate::context::Admin;
@@ -42,12 +42,8 @@ pub struct HostDrain {
     options: DrainOptions,
 }
 
-impl Action for HostDrain {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        execute(admin, &Subject::Host(self.host), &self.options).await
-    }
+pub(crate) async fn of_host(admin: &Admin, command: HostDrain) -> Result<Outcome<Done>> {
+    execute(admin, &Subject::Host(command.host), &command.options).await
 }
 
 /// Move all data off a disk, while it still serves
@@ -59,12 +55,8 @@ pub struct DiskDrain {
     options: DrainOptions,
 }
 
-impl Action for DiskDrain {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        execute(admin, &Subject::Disk(self.disk), &self.options).await
-    }
+pub(crate) async fn of_disk(admin: &Admin, command: DiskDrain) -> Result<Outcome<Done>> {
+    execute(admin, &Subject::Disk(command.disk), &command.options).await
 }
 
 async fn execute(admin: &Admin, subject: &Subject, options: &DrainOptions) -> Result<Outcome<Done>> {

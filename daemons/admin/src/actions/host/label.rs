@@ -1,7 +1,7 @@
 //! `mooseng host label`: shows and changes the labels of disks, which decide their pools.
 
 use super::chunk_servers::{Subject, call, resolve};
-use crate::action::{Action, Done, Outcome, all_done};
+use crate::action::{Done, Outcome, all_done};
 use crate::actions::host::chunk_servers::report;
 use crate::classes::definitions;
 use crate::context::Admin;
@@ -31,12 +31,8 @@ pub struct HostLabel {
     options: LabelOptions,
 }
 
-impl Action for HostLabel {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        execute(admin, &Subject::Host(self.host), &self.options).await
-    }
+pub(crate) async fn of_host(admin: &Admin, command: HostLabel) -> Result<Outcome<Done>> {
+    execute(admin, &Subject::Host(command.host), &command.options).await
 }
 
 /// Show, add or remove the labels of a disk
@@ -48,12 +44,8 @@ pub struct DiskLabel {
     options: LabelOptions,
 }
 
-impl Action for DiskLabel {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        execute(admin, &Subject::Disk(self.disk), &self.options).await
-    }
+pub(crate) async fn of_disk(admin: &Admin, command: DiskLabel) -> Result<Outcome<Done>> {
+    execute(admin, &Subject::Disk(command.disk), &command.options).await
 }
 
 async fn execute(admin: &Admin, subject: &Subject, options: &LabelOptions) -> Result<Outcome<Done>> {

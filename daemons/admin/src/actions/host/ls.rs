@@ -1,6 +1,6 @@
 //! `mooseng host ls`: lists the hosts with their servers.
 
-use crate::action::{Action, Outcome};
+use crate::action::Outcome;
 use crate::actions::host::hosts::{leader_health, list_hosts};
 use crate::context::Admin;
 use crate::error::Result;
@@ -85,21 +85,17 @@ pub struct HostLs {
     all: bool,
 }
 
-impl Action for HostLs {
-    type Reply = Hosts;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Hosts>> {
-        let leader = &mut admin.leader();
-        let hosts = list_hosts(leader).await?;
-        let health = leader_health(leader).await?;
-        let listed = hosts.iter().filter(|host| self.all || host.stage() != HostStage::Removed);
-        let rows = Vec::from_iter(listed.map(|host| Row::new(host, &health)));
-        let header = ["HOST", "NUMBER", "RACK", "ADDRESS", "METADATA", "CHUNK", "STATE"];
-        Ok(Outcome::new(
-            Hosts { hosts: rows.iter().map(ListedHost::of).collect() },
-            table(header, rows.iter().map(Row::cells)),
-        ))
-    }
+pub(crate) async fn ls(admin: &Admin, options: HostLs) -> Result<Outcome<Hosts>> {
+    let leader = &mut admin.leader();
+    let hosts = list_hosts(leader).await?;
+    let health = leader_health(leader).await?;
+    let listed = hosts.iter().filter(|host| options.all || host.stage() != HostStage::Removed);
+    let rows = Vec::from_iter(listed.map(|host| Row::new(host, &health)));
+    let header = ["HOST", "NUMBER", "RACK", "ADDRESS", "METADATA", "CHUNK", "STATE"];
+    Ok(Outcome::new(
+        Hosts { hosts: rows.iter().map(ListedHost::of).collect() },
+        table(header, rows.iter().map(Row::cells)),
+    ))
 }
 
 #[derive(Clone, Serialize, ToSchema)]

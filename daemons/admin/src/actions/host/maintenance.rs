@@ -2,7 +2,7 @@
 
 use super::chunk_servers::{Subject, call, resolve};
 use super::ok_to_stop::{obstacles, refusal};
-use crate::action::{Action, Done, Outcome, all_done};
+use crate::action::{Done, Outcome, all_done};
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
 use crate::leader::Leader;
@@ -40,12 +40,8 @@ pub struct HostMaintenance {
     options: MaintenanceOptions,
 }
 
-impl Action for HostMaintenance {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        execute(admin, &Subject::Host(self.host), &self.options).await
-    }
+pub(crate) async fn of_host(admin: &Admin, command: HostMaintenance) -> Result<Outcome<Done>> {
+    execute(admin, &Subject::Host(command.host), &command.options).await
 }
 
 /// Keep a disk from counting as lost for a while
@@ -57,12 +53,8 @@ pub struct DiskMaintenance {
     options: MaintenanceOptions,
 }
 
-impl Action for DiskMaintenance {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        execute(admin, &Subject::Disk(self.disk), &self.options).await
-    }
+pub(crate) async fn of_disk(admin: &Admin, command: DiskMaintenance) -> Result<Outcome<Done>> {
+    execute(admin, &Subject::Disk(command.disk), &command.options).await
 }
 
 async fn execute(admin: &Admin, subject: &Subject, options: &MaintenanceOptions) -> Result<Outcome<Done>> {

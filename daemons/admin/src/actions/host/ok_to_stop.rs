@@ -1,7 +1,7 @@
 //! `mooseng host ok-to-stop`: says whether hosts or servers may stop now. It changes nothing.
 
 use super::chunk_servers::{Node, call};
-use crate::action::{Action, Outcome};
+use crate::action::Outcome;
 use crate::context::Admin;
 use crate::error::{AdminError, EXIT_ERROR, EXIT_WARNING, Result};
 use crate::leader::Leader;
@@ -20,12 +20,8 @@ pub struct HostOkToStop {
     hosts: Vec<String>,
 }
 
-impl Action for HostOkToStop {
-    type Reply = StopCheck;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<StopCheck>> {
-        check(admin, &self.hosts).await
-    }
+pub(crate) async fn of_hosts(admin: &Admin, options: HostOkToStop) -> Result<Outcome<StopCheck>> {
+    check(admin, &options.hosts).await
 }
 
 /// Check that all data stay readable if these disks stop
@@ -36,12 +32,8 @@ pub struct DiskOkToStop {
     disks: Vec<u64>,
 }
 
-impl Action for DiskOkToStop {
-    type Reply = StopCheck;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<StopCheck>> {
-        check(admin, &Vec::from_iter(self.disks.iter().map(u64::to_string))).await
-    }
+pub(crate) async fn of_disks(admin: &Admin, options: DiskOkToStop) -> Result<Outcome<StopCheck>> {
+    check(admin, &Vec::from_iter(options.disks.iter().map(u64::to_string))).await
 }
 
 #[derive(Clone, Serialize, ToSchema)]

@@ -1,7 +1,7 @@
 //! `mooseng host rm`: has the leader move a host's data and vote elsewhere, and then refuse it.
 
 use super::chunk_servers::Node;
-use crate::action::{Action, Done, Outcome, done};
+use crate::action::{Done, Outcome, done};
 use crate::actions::host::chunk_servers::report;
 use crate::actions::host::hosts::{call_hosts, find_host, leader_health};
 use crate::consent::Consent;
@@ -36,33 +36,29 @@ pub struct HostRm {
     consent: Consent,
 }
 
-impl Action for HostRm {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let leader = &mut admin.leader();
-        let host = find_host(leader, &self.host).await?;
-        if host.stage() == HostStage::Member {
-            let data = Node::of_host(&host, report(leader).await?).describe_data();
-            let vote = if host.metadata { "a metadata server, and " } else { "" };
-            let effect = format!(
-                "This removes the host {} (number {}) FOR GOOD, and cannot be cancelled. It has {vote}{data}. Other hosts \
-             take over first.",
-                host.name, host.number
-            );
-            self.consent.ask(admin.surface, &effect).await?;
+pub(crate) async fn rm(admin: &Admin, options: HostRm) -> Result<Outcome<Done>> {
+    let leader = &mut admin.leader();
+    let host = find_host(leader, &options.host).await?;
+    if host.stage() == HostStage::Member {
+        let data = Node::of_host(&host, report(leader).await?).describe_data();
+        let vote = if host.metadata { "a metadata server, and " } else { "" };
+        let effect = format!(
+            "This removes the host {} (number {}) FOR GOOD, and cannot be cancelled. It has {vote}{data}. Other hosts \
+         take over first.",
+            host.name, host.number
+        );
+        options.consent.ask(admin.surface, &effect).await?;
+    }
+    options.consent.announce("Its removal has begun already.")?;
+    let request = RemoveHostRequest { host: host.number, force: options.force };
+    call_hosts(leader, async |client, deadline| client.remove_host(&request, deadline).await).await?;
+    let departure = follow(leader, request.host, options.wait.unwrap_or(Some(BRIEF_WAIT))).await?;
+    match departure.host.stage() {
+        HostStage::Removed => {
+            done(format_args!("{}; stop its servers if they still run", departure.describe()))
         }
-        self.consent.announce("Its removal has begun already.")?;
-        let request = RemoveHostRequest { host: host.number, force: self.force };
-        call_hosts(leader, async |client, deadline| client.remove_host(&request, deadline).await).await?;
-        let departure = follow(leader, request.host, self.wait.unwrap_or(Some(BRIEF_WAIT))).await?;
-        match departure.host.stage() {
-            HostStage::Removed => {
-                done(format_args!("{}; stop its servers if they still run", departure.describe()))
-            }
-            _ if self.wait.is_some() => Err(AdminError::Other(departure.describe())),
-            _ => done(departure.describe()),
-        }
+        _ if options.wait.is_some() => Err(AdminError::Other(departure.describe())),
+        _ => done(departure.describe()),
     }
 }
 

@@ -1,7 +1,7 @@
 //! `mooseng disk rm`: removes one disk for good.
 
 use super::chunk_servers::call;
-use crate::action::{Action, Done, Outcome, done};
+use crate::action::{Done, Outcome, done};
 use crate::actions::host::chunk_servers::report;
 use crate::consent::Consent;
 use crate::context::Admin;
@@ -31,48 +31,40 @@ pub struct DiskRm {
     consent: Consent,
 }
 
-impl Action for DiskRm {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let leader = &mut admin.leader();
-        let server = self.disk;
-        if self.force && !self.consent.is_given() {
-            self.consent
-                .ask(admin.surface, &effect_of_force(leader, &admin.survey().await?, server).await?)
-                .await?;
-        } else {
-            self.consent
-                .ask(
-                    admin.surface,
-                    &format!("This removes disk {server} FOR GOOD, unless data still need it."),
-                )
-                .await?;
-        }
-        let request = RetireChunkServerRequest { server, force: self.force };
-        let mut waits = 0;
-        while let Err(error) =
-            call(leader, async |client, deadline| client.retire_chunk_server(&request, deadline).await).await
-        {
-            let is_refusal = matches!(error, AdminError::Other(_));
-            if !is_refusal || waits == WAITS_MAX || !is_draining(&report(leader).await?, server) {
-                return Err(error);
-            }
-            admin.surface.say(format_args!("chunk server {server} has parts left; waiting for its drain"))?;
-            super::drain::wait(admin, &[server])
-                .await?
-                .iter()
-                .try_for_each(|line| admin.surface.say(line))?;
-            waits += 1;
-        }
-        let hosts = super::hosts::list_hosts(leader).await.unwrap_or_default();
-        let among_others = hosts.iter().filter(|host| host.disks.len() > 1).find_map(|host| {
-            let disk = host.disks.iter().find(|disk| disk.server == server)?;
-            Some(format!("to close it, delete /etc/mooseng/disks/{}.toml on {}", disk.name, host.name))
-        });
-        let next = among_others.as_deref().unwrap_or("stop its chunk server if that still runs");
-        done(format_args!("disk {server} is removed for good; {next}"))
+pub(crate) async fn rm(admin: &Admin, options: DiskRm) -> Result<Outcome<Done>> {
+    let leader = &mut admin.leader();
+    let server = options.disk;
+    if options.force && !options.consent.is_given() {
+        options
+            .consent
+            .ask(admin.surface, &effect_of_force(leader, &admin.survey().await?, server).await?)
+            .await?;
+    } else {
+        options
+            .consent
+            .ask(admin.surface, &format!("This removes disk {server} FOR GOOD, unless data still need it."))
+            .await?;
     }
+    let request = RetireChunkServerRequest { server, force: options.force };
+    let mut waits = 0;
+    while let Err(error) =
+        call(leader, async |client, deadline| client.retire_chunk_server(&request, deadline).await).await
+    {
+        let is_refusal = matches!(error, AdminError::Other(_));
+        if !is_refusal || waits == WAITS_MAX || !is_draining(&report(leader).await?, server) {
+            return Err(error);
+        }
+        admin.surface.say(format_args!("chunk server {server} has parts left; waiting for its drain"))?;
+        super::drain::wait(admin, &[server]).await?.iter().try_for_each(|line| admin.surface.say(line))?;
+        waits += 1;
+    }
+    let hosts = super::hosts::list_hosts(leader).await.unwrap_or_default();
+    let among_others = hosts.iter().filter(|host| host.disks.len() > 1).find_map(|host| {
+        let disk = host.disks.iter().find(|disk| disk.server == server)?;
+        Some(format!("to close it, delete /etc/mooseng/disks/{}.toml on {}", disk.name, host.name))
+    });
+    let next = among_others.as_deref().unwrap_or("stop its chunk server if that still runs");
+    done(format_args!("disk {server} is removed for good; {next}"))
 }
 
 /// Whether only the end of its drain keeps the server from being retired.

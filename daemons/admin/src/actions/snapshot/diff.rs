@@ -1,7 +1,7 @@
 //! `mooseng snapshot diff`: prints what turns one snapshot into another.
 
 use super::{client, name_parser, root_at};
-use crate::action::{Action, Outcome, Stream};
+use crate::action::{Outcome, Stream};
 use crate::context::Admin;
 use crate::error::Result;
 use crate::namespace::kind_name;
@@ -31,28 +31,24 @@ pub struct SnapshotDiff {
     null: bool,
 }
 
-impl Action for SnapshotDiff {
-    type Reply = Stream<ChangedPath>;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Stream<ChangedPath>>> {
-        let mut client = client(admin);
-        let root = root_at(&self.path);
-        let old = client.find(&root, &self.old).await?;
-        let new = client.find(&root, &self.new).await?;
-        let mut diff = client.diff(&old, &new).await?;
-        let mut changes = Stream::new(admin);
-        let mut found = Vec::new();
-        while changes.wants_more(admin, found.len())
-            && let Some(page) = diff.next_page().await?
-        {
-            found.extend(page);
-            if found.len() >= SORTED_MAX {
-                self.push_sorted(admin, &mut changes, std::mem::take(&mut found))?;
-            }
+pub(crate) async fn diff(admin: &Admin, options: SnapshotDiff) -> Result<Outcome<Stream<ChangedPath>>> {
+    let mut client = client(admin);
+    let root = root_at(&options.path);
+    let old = client.find(&root, &options.old).await?;
+    let new = client.find(&root, &options.new).await?;
+    let mut diff = client.diff(&old, &new).await?;
+    let mut changes = Stream::new(admin);
+    let mut found = Vec::new();
+    while changes.wants_more(admin, found.len())
+        && let Some(page) = diff.next_page().await?
+    {
+        found.extend(page);
+        if found.len() >= SORTED_MAX {
+            options.push_sorted(admin, &mut changes, std::mem::take(&mut found))?;
         }
-        self.push_sorted(admin, &mut changes, found)?;
-        Ok(changes.finish())
     }
+    options.push_sorted(admin, &mut changes, found)?;
+    Ok(changes.finish())
 }
 
 impl SnapshotDiff {

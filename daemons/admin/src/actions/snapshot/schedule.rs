@@ -1,7 +1,7 @@
 //! `mooseng snapshot schedule`: lists, sets and ends schedules.
 
 use super::{client, root_at};
-use crate::action::{Action, Outcome};
+use crate::action::Outcome;
 use crate::consent::Consent;
 use crate::context::Admin;
 use crate::error::Result;
@@ -30,28 +30,24 @@ pub struct SnapshotSchedule {
     consent: Consent,
 }
 
-impl Action for SnapshotSchedule {
-    type Reply = Schedules;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Schedules>> {
-        if let Some(path) = &self.path
-            && (self.off || self.keep.is_some())
-        {
-            self.confirm_pruning(admin, path).await?;
-            client(admin).set_schedule(&root_at(path), self.keep.as_ref()).await?;
-        }
-        // With its schedule, the path of a removed directory has lost its meaning.
-        let all = if self.off {
-            Vec::new()
-        } else {
-            schedules(admin, self.path.as_ref().map(root_at).as_ref()).await?
-        };
-        let reply = Schedules { schedules: all.iter().map(ScheduleState::of).collect() };
-        Ok(match &self.path {
-            Some(path) if all.is_empty() => Outcome::line(reply, format_args!("{path} has no schedule")),
-            _ => Outcome::new(reply, table(["PATH", "KEEP", "DUE", "STATE"], all.iter().map(row))),
-        })
+pub(crate) async fn schedule(admin: &Admin, options: SnapshotSchedule) -> Result<Outcome<Schedules>> {
+    if let Some(path) = &options.path
+        && (options.off || options.keep.is_some())
+    {
+        options.confirm_pruning(admin, path).await?;
+        client(admin).set_schedule(&root_at(path), options.keep.as_ref()).await?;
     }
+    // With its schedule, the path of a removed directory has lost its meaning.
+    let all = if options.off {
+        Vec::new()
+    } else {
+        schedules(admin, options.path.as_ref().map(root_at).as_ref()).await?
+    };
+    let reply = Schedules { schedules: all.iter().map(ScheduleState::of).collect() };
+    Ok(match &options.path {
+        Some(path) if all.is_empty() => Outcome::line(reply, format_args!("{path} has no schedule")),
+        _ => Outcome::new(reply, table(["PATH", "KEEP", "DUE", "STATE"], all.iter().map(row))),
+    })
 }
 
 impl SnapshotSchedule {

@@ -1,6 +1,6 @@
 //! `mooseng trash ls`: lists the trash of a live or removed directory, without a mount.
 
-use crate::action::{Action, Outcome};
+use crate::action::Outcome;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
 use crate::namespace::{Namespace, attr_of, kind_name, refused};
@@ -29,25 +29,21 @@ pub struct TrashLs {
     page: Option<u64>,
 }
 
-impl Action for TrashLs {
-    type Reply = TrashListing;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<TrashListing>> {
-        let (entries, next) = self.list(&admin.namespace().await?).await.map_err(|error| match error {
-            AdminError::Refused { refusal: Refusal::NotPermitted, .. } => {
-                AdminError::Denied(format!("{error}; an export needs the option `history` to see the trash"))
-            }
-            other => other,
-        })?;
-        let reply = TrashListing {
-            entries: entries.iter().map(RemovedEntry::of).collect(),
-            next: next.map(|cookie| cookie.to_string()),
-        };
-        Ok(Outcome::new(
-            reply,
-            table(["REMOVED", "OWNER", "SIZE", "NAME"], entries.iter().map(|(name, attr)| row(name, attr))),
-        ))
-    }
+pub(crate) async fn ls(admin: &Admin, options: TrashLs) -> Result<Outcome<TrashListing>> {
+    let (entries, next) = options.list(&admin.namespace().await?).await.map_err(|error| match error {
+        AdminError::Refused { refusal: Refusal::NotPermitted, .. } => {
+            AdminError::Denied(format!("{error}; an export needs the option `history` to see the trash"))
+        }
+        other => other,
+    })?;
+    let reply = TrashListing {
+        entries: entries.iter().map(RemovedEntry::of).collect(),
+        next: next.map(|cookie| cookie.to_string()),
+    };
+    Ok(Outcome::new(
+        reply,
+        table(["REMOVED", "OWNER", "SIZE", "NAME"], entries.iter().map(|(name, attr)| row(name, attr))),
+    ))
 }
 
 /// It never lies in a mount, so the command line must not take it for an [`NsPath`].

@@ -1,6 +1,6 @@
 //! `mooseng volume create` and `join`: give this region a member, and choose its group.
 
-use crate::action::{Action, Outcome};
+use crate::action::Outcome;
 use crate::actions::federation::{RegionSession, parse_size};
 use crate::actions::host::chunk_servers::report;
 use crate::actions::slot::moving::Mover;
@@ -37,12 +37,8 @@ pub struct VolumeCreate {
     pub group: Option<u64>,
 }
 
-impl Action for VolumeCreate {
-    type Reply = NewMember;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<NewMember>> {
-        create(&admin.region().await?, &self).await
-    }
+pub(crate) async fn create(admin: &Admin, options: VolumeCreate) -> Result<Outcome<NewMember>> {
+    create_in(&admin.region().await?, &options).await
 }
 
 /// Accept an invitation, and copy the volume to this region
@@ -58,12 +54,8 @@ pub struct VolumeJoin {
     pub group: Option<u64>,
 }
 
-impl Action for VolumeJoin {
-    type Reply = NewMember;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<NewMember>> {
-        join(&admin.region().await?, &self).await
-    }
+pub(crate) async fn join(admin: &Admin, options: VolumeJoin) -> Result<Outcome<NewMember>> {
+    join_in(&admin.region().await?, &options).await
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -78,7 +70,7 @@ fn parse_mode(text: &str) -> Result<Mode, &'static str> {
     modes.find(|mode| mode_name(*mode) == text).ok_or("use convergent, home or strong")
 }
 
-pub async fn create(own: &RegionSession, options: &VolumeCreate) -> Result<Outcome<NewMember>> {
+pub async fn create_in(own: &RegionSession, options: &VolumeCreate) -> Result<Outcome<NewMember>> {
     let VolumeCreate { path, mode, regions, group } = options;
     let path = &path.to_string();
     let group = choose_group(own, *group).await?;
@@ -90,7 +82,7 @@ pub async fn create(own: &RegionSession, options: &VolumeCreate) -> Result<Outco
     Ok(Outcome::line(NewMember { volume: volume.get(), name: path.clone(), group }, line))
 }
 
-pub async fn join(own: &RegionSession, options: &VolumeJoin) -> Result<Outcome<NewMember>> {
+pub async fn join_in(own: &RegionSession, options: &VolumeJoin) -> Result<Outcome<NewMember>> {
     let VolumeJoin { path, cache_size, group } = options;
     let path = &path.to_string();
     let group = choose_group(own, *group).await?;

@@ -1,7 +1,6 @@
 //! `mooseng volume conflict`: what regions did at the same time, and which of it stays.
 
-use crate::action::{Action, Outcome};
-use crate::actions::federation::RegionSession;
+use crate::action::Outcome;
 use crate::actions::session::client_info;
 use crate::conflicts::{self, Keep, LostAndFound, full_path, kind_name};
 use crate::context::Admin;
@@ -29,41 +28,35 @@ pub struct ConflictLs {
     limit: Option<usize>,
 }
 
-impl Action for ConflictLs {
-    type Reply = Conflicts;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Conflicts>> {
-        let own = &admin.region().await?;
-        let volumes = match &self.volume {
-            Some(name) => BTreeMap::from([own.find_volume(name).await?]),
-            None => own.table().await?.volumes,
-        };
-        let mut all = Vec::new();
-        for (volume, entry) in volumes {
-            for listed in conflicts::list(
-                &own.namespace.session,
-                volume,
-                self.limit.unwrap_or(usize::MAX).saturating_sub(all.len()),
-            )
-            .await?
-            {
-                all.push(VolumeConflict {
-                    kind: kind_name(listed.conflict.kind),
-                    time: utc(WallTime(
-                        listed.conflict.stamp.millis().cast_signed().saturating_mul(1_000_000),
-                    )),
-                    inode: listed.conflict.inode.raw().to_string(),
-                    path: path_text(&full_path(&entry.path, &listed.path)),
-                    other_path: path_text(&full_path(&entry.path, &listed.wanted_path)),
-                });
-            }
+pub(crate) async fn ls(admin: &Admin, options: ConflictLs) -> Result<Outcome<Conflicts>> {
+    let own = &admin.region().await?;
+    let volumes = match &options.volume {
+        Some(name) => BTreeMap::from([own.find_volume(name).await?]),
+        None => own.table().await?.volumes,
+    };
+    let mut all = Vec::new();
+    for (volume, entry) in volumes {
+        for listed in conflicts::list(
+            &own.namespace.session,
+            volume,
+            options.limit.unwrap_or(usize::MAX).saturating_sub(all.len()),
+        )
+        .await?
+        {
+            all.push(VolumeConflict {
+                kind: kind_name(listed.conflict.kind),
+                time: utc(WallTime(listed.conflict.stamp.millis().cast_signed().saturating_mul(1_000_000))),
+                inode: listed.conflict.inode.raw().to_string(),
+                path: path_text(&full_path(&entry.path, &listed.path)),
+                other_path: path_text(&full_path(&entry.path, &listed.wanted_path)),
+            });
         }
-        let rows = all
-            .iter()
-            .map(|one| [one.kind.to_owned(), one.time.clone(), one.path.clone(), one.other_path.clone()]);
-        let lines = table(["KIND", "TIME", "PATH", "OTHER"], rows);
-        Ok(Outcome::new(Conflicts { conflicts: all }, lines))
     }
+    let rows = all
+        .iter()
+        .map(|one| [one.kind.to_owned(), one.time.clone(), one.path.clone(), one.other_path.clone()]);
+    let lines = table(["KIND", "TIME", "PATH", "OTHER"], rows);
+    Ok(Outcome::new(Conflicts { conflicts: all }, lines))
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -94,33 +87,9 @@ pub struct ConflictResolve {
     inode: Option<u64>,
 }
 
-impl Action for ConflictResolve {
-    type Reply = Saved;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Saved>> {
-        resolve(&admin.region().await?, &self.path, self.keep, self.inode).await
-    }
-}
-
-#[derive(Clone, Serialize, ToSchema)]
-pub struct Saved {
-    path: String,
-    /// The directory in /lost+found that has the unsent files.
-    saved_in: Option<String>,
-}
-
-impl Saved {
-    pub fn outcome(path: &str, saved_in: Option<String>, line: String) -> Outcome<Self> {
-        Outcome::line(Self { path: path.to_owned(), saved_in }, line)
-    }
-}
-
-async fn resolve(
-    own: &RegionSession,
-    path: &NsPath,
-    keep: Keep,
-    inode: Option<u64>,
-) -> Result<Outcome<Saved>> {
+pub(crate) async fn resolve(admin: &Admin, options: ConflictResolve) -> Result<Outcome<Saved>> {
+    let ConflictResolve { path, keep, inode } = options;
+    let own = &admin.region().await?;
     let shown = path.to_string();
     let unknown = || failed(format!("{shown}: has no conflict; use a PATH of `mooseng volume conflict ls`"));
     let mut volumes = own.table().await?.volumes.into_iter();
@@ -137,7 +106,7 @@ async fn resolve(
         return Err(failed(format!("{shown}: has {} conflicts; {remedy}", found.len())));
     }
     let conflict = &found.first().ok_or_else(unknown)?.conflict;
-    own.namespace.admin.note_subject(conflict.inode);
+    admin.note_subject(conflict.inode);
     if keep.needs_copy(conflict) {
         let target = save_unsent(&own.namespace, &entry.path, &found).await?;
         let line = format!("{shown} is saved in {target}");
@@ -146,6 +115,19 @@ async fn resolve(
     let resolved = conflicts::resolve(&own.namespace.session, conflict, keep).await;
     resolved.map_err(|error| failed(format!("{shown}: {error}")))?;
     Ok(Saved::outcome(&shown, None, format!("{shown} is resolved")))
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct Saved {
+    path: String,
+    /// The directory in /lost+found that has the unsent files.
+    saved_in: Option<String>,
+}
+
+impl Saved {
+    pub fn outcome(path: &str, saved_in: Option<String>, line: String) -> Outcome<Self> {
+        Outcome::line(Self { path: path.to_owned(), saved_in }, line)
+    }
 }
 
 /// Moves files that a resync has kept to a new directory in /lost+found, and returns its path.

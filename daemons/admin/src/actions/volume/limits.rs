@@ -1,7 +1,7 @@
 //! `mooseng volume set`: the settings that all members share, and this region's limits.
 
-use crate::action::{Action, Outcome};
-use crate::actions::federation::{RegionSession, parse_size};
+use crate::action::Outcome;
+use crate::actions::federation::parse_size;
 use crate::conflicts::{ConflictError, call};
 use crate::context::Admin;
 use crate::error::{Result, failed};
@@ -39,32 +39,8 @@ pub struct VolumeSet {
     failover_after: Option<u64>,
 }
 
-impl Action for VolumeSet {
-    type Reply = VolumeLimits;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<VolumeLimits>> {
-        set(&admin.region().await?, &self).await
-    }
-}
-
-#[derive(Clone, Serialize, ToSchema)]
-pub struct VolumeLimits {
-    backlog_bytes_max: u64,
-    held_bytes_max: u64,
-    cache_bytes_max: Option<u64>,
-    failover_after_ms: u64,
-    invited: Vec<String>,
-}
-
-/// A shorter time would depose the home for one late heartbeat.
-fn parse_failover_ms(text: &str) -> Result<u64, String> {
-    match parse_value::<Duration>(text)?.as_millis() {
-        ms @ 300..=3_600_000 => Ok(ms as u64),
-        _ => Err("is out of range; use 300ms to 1h".to_owned()),
-    }
-}
-
-pub async fn set(own: &RegionSession, options: &VolumeSet) -> Result<Outcome<VolumeLimits>> {
+pub(crate) async fn set(admin: &Admin, options: VolumeSet) -> Result<Outcome<VolumeLimits>> {
+    let own = &admin.region().await?;
     let session = &own.namespace.session;
     let (volume, mut entry) = own.find_volume(&options.volume).await?;
     let VolumeReply::Status(status) =
@@ -106,6 +82,23 @@ pub async fn set(own: &RegionSession, options: &VolumeSet) -> Result<Outcome<Vol
     let regions = own.table().await?.regions;
     let invited = settings.invited.iter().filter_map(|region| Some(regions.get(region)?.name.as_str()));
     Ok(outcome(&settings, limits, &Vec::from_iter(invited)))
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct VolumeLimits {
+    backlog_bytes_max: u64,
+    held_bytes_max: u64,
+    cache_bytes_max: Option<u64>,
+    failover_after_ms: u64,
+    invited: Vec<String>,
+}
+
+/// A shorter time would depose the home for one late heartbeat.
+fn parse_failover_ms(text: &str) -> Result<u64, String> {
+    match parse_value::<Duration>(text)?.as_millis() {
+        ms @ 300..=3_600_000 => Ok(ms as u64),
+        _ => Err("is out of range; use 300ms to 1h".to_owned()),
+    }
 }
 
 fn outcome(settings: &Settings, limits: LocalLimits, invited: &[&str]) -> Outcome<VolumeLimits> {

@@ -1,7 +1,7 @@
 //! The commands for a volume that wait for other regions.
 
 use super::conflict::{Saved, save_unsent};
-use crate::action::{Action, Done, Outcome, done};
+use crate::action::{Done, Outcome, done};
 use crate::actions::federation::RegionSession;
 use crate::conflicts;
 use crate::consent::Consent;
@@ -37,15 +37,11 @@ pub struct VolumeSync {
     subject: Subject,
 }
 
-impl Action for VolumeSync {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let own = &admin.region().await?;
-        let (volume, path) = self.subject.find(own).await?;
-        self.subject.order(own, Order::Sync(volume)).await?;
-        done(format_args!("all regions have the changes of {path}"))
-    }
+pub(crate) async fn sync(admin: &Admin, options: VolumeSync) -> Result<Outcome<Done>> {
+    let own = &admin.region().await?;
+    let (volume, path) = options.subject.find(own).await?;
+    options.subject.order(own, Order::Sync(volume)).await?;
+    done(format_args!("all regions have the changes of {path}"))
 }
 
 /// Compare the tree with that of every other region; the exit code is 2 if they differ
@@ -58,31 +54,27 @@ pub struct VolumeVerify {
     data: bool,
 }
 
-impl Action for VolumeVerify {
-    type Reply = VolumeComparison;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<VolumeComparison>> {
-        let own = &admin.region().await?;
-        let (volume, path) = self.subject.find(own).await?;
-        let found = match self.subject.order(own, Order::Verify { volume, with_data: self.data }).await? {
-            OrderReply::Differences(found) if !found.is_empty() => found,
-            _ => {
-                return Ok(Outcome::line(
-                    VolumeComparison { differences: Vec::new() },
-                    format_args!("{path} is equal in all regions"),
-                ));
-            }
-        };
-        let regions = own.table().await?.regions;
-        let differences = Vec::from_iter(found.iter().map(|(region, inode)| DifferingInode {
-            region: regions.get(region).map_or_else(|| region.get().to_string(), |entry| entry.name.clone()),
-            inode: inode.raw().to_string(),
-        }));
-        let lines =
-            table(["REGION", "INODE"], differences.iter().map(|one| [one.region.clone(), one.inode.clone()]));
-        let problem = format!("{path} differs; run `mooseng volume resync` in the region that is wrong");
-        Ok(Outcome::new(VolumeComparison { differences }, lines).failing(EXIT_ERROR, Some(escaped(&problem))))
-    }
+pub(crate) async fn verify(admin: &Admin, options: VolumeVerify) -> Result<Outcome<VolumeComparison>> {
+    let own = &admin.region().await?;
+    let (volume, path) = options.subject.find(own).await?;
+    let found = match options.subject.order(own, Order::Verify { volume, with_data: options.data }).await? {
+        OrderReply::Differences(found) if !found.is_empty() => found,
+        _ => {
+            return Ok(Outcome::line(
+                VolumeComparison { differences: Vec::new() },
+                format_args!("{path} is equal in all regions"),
+            ));
+        }
+    };
+    let regions = own.table().await?.regions;
+    let differences = Vec::from_iter(found.iter().map(|(region, inode)| DifferingInode {
+        region: regions.get(region).map_or_else(|| region.get().to_string(), |entry| entry.name.clone()),
+        inode: inode.raw().to_string(),
+    }));
+    let lines =
+        table(["REGION", "INODE"], differences.iter().map(|one| [one.region.clone(), one.inode.clone()]));
+    let problem = format!("{path} differs; run `mooseng volume resync` in the region that is wrong");
+    Ok(Outcome::new(VolumeComparison { differences }, lines).failing(EXIT_ERROR, Some(escaped(&problem))))
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -108,31 +100,26 @@ pub struct VolumePromote {
     consent: Consent,
 }
 
-impl Action for VolumePromote {
-    type Reply = Promotion;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Promotion>> {
-        let own = &admin.region().await?;
-        let (volume, path) = self.subject.find(own).await?;
-        if self.force {
-            self.consent
-                .ask_on_terminal(
-                    admin.surface,
-                    &format!(
-                        "All regions will follow this state of {path}, without the changes that it lacks."
-                    ),
-                )
-                .await?;
-        }
-        self.consent.announce(&format!("Writes to {path} will run in this region."))?;
-        self.subject.order(own, Order::Promote { volume, is_forced: self.force }).await?;
-        let note = self.force.then_some(UNSENT_NOTE);
-        let line = format!(
-            "writes to {path} run in this region{}",
-            note.map(|note| format!("; {note}")).unwrap_or_default()
-        );
-        Ok(Outcome::line(Promotion { note }, line))
+pub(crate) async fn promote(admin: &Admin, options: VolumePromote) -> Result<Outcome<Promotion>> {
+    let own = &admin.region().await?;
+    let (volume, path) = options.subject.find(own).await?;
+    if options.force {
+        options
+            .consent
+            .ask_on_terminal(
+                admin.surface,
+                &format!("All regions will follow this state of {path}, without the changes that it lacks."),
+            )
+            .await?;
     }
+    options.consent.announce(&format!("Writes to {path} will run in this region."))?;
+    options.subject.order(own, Order::Promote { volume, is_forced: options.force }).await?;
+    let note = options.force.then_some(UNSENT_NOTE);
+    let line = format!(
+        "writes to {path} run in this region{}",
+        note.map(|note| format!("; {note}")).unwrap_or_default()
+    );
+    Ok(Outcome::line(Promotion { note }, line))
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -153,32 +140,29 @@ pub struct VolumeResync {
     consent: Consent,
 }
 
-impl Action for VolumeResync {
-    type Reply = Saved;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Saved>> {
-        let own = &admin.region().await?;
-        let (volume, path) = self.subject.find(own).await?;
-        self.consent
-            .ask(
-                admin.surface,
-                &format!("Another region's state replaces {path} here. Unsent files go to /lost+found."),
-            )
-            .await?;
-        let source = match &self.from {
-            Some(name) => Some(own.find_region(name).await?),
-            None => None,
-        };
-        self.subject.order(own, Order::Resync { volume, source }).await?;
-        let mut unsent = conflicts::list(&own.namespace.session, volume, usize::MAX).await?;
-        unsent.retain(|listed| listed.conflict.kind == ConflictKind::Unsent);
-        if unsent.is_empty() {
-            return Ok(Saved::outcome(&path, None, format!("{path} is resynced")));
-        }
-        let target = save_unsent(&own.namespace, &path, &unsent).await?;
-        let line = format!("{path} is resynced; {target} has {}", count(unsent.len() as u64, "unsent file"));
-        Ok(Saved::outcome(&path, Some(target), line))
+pub(crate) async fn resync(admin: &Admin, options: VolumeResync) -> Result<Outcome<Saved>> {
+    let own = &admin.region().await?;
+    let (volume, path) = options.subject.find(own).await?;
+    options
+        .consent
+        .ask(
+            admin.surface,
+            &format!("Another region's state replaces {path} here. Unsent files go to /lost+found."),
+        )
+        .await?;
+    let source = match &options.from {
+        Some(name) => Some(own.find_region(name).await?),
+        None => None,
+    };
+    options.subject.order(own, Order::Resync { volume, source }).await?;
+    let mut unsent = conflicts::list(&own.namespace.session, volume, usize::MAX).await?;
+    unsent.retain(|listed| listed.conflict.kind == ConflictKind::Unsent);
+    if unsent.is_empty() {
+        return Ok(Saved::outcome(&path, None, format!("{path} is resynced")));
     }
+    let target = save_unsent(&own.namespace, &path, &unsent).await?;
+    let line = format!("{path} is resynced; {target} has {}", count(unsent.len() as u64, "unsent file"));
+    Ok(Saved::outcome(&path, Some(target), line))
 }
 
 /// Stop sharing the volume with a region
@@ -195,19 +179,15 @@ pub struct VolumeUnshare {
     consent: Consent,
 }
 
-impl Action for VolumeUnshare {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let own = &admin.region().await?;
-        let (volume, path) = self.subject.find(own).await?;
-        let name = &self.name;
-        let loss = if self.force { " Its unsent changes never arrive." } else { "" };
-        self.consent.ask(admin.surface, &format!("{name} leaves {path}.{loss}")).await?;
-        let region = own.find_region(name).await?;
-        self.subject.order(own, Order::RemoveMember { volume, region, is_forced: self.force }).await?;
-        done(format_args!("{name} no longer shares {path}"))
-    }
+pub(crate) async fn unshare(admin: &Admin, options: VolumeUnshare) -> Result<Outcome<Done>> {
+    let own = &admin.region().await?;
+    let (volume, path) = options.subject.find(own).await?;
+    let name = &options.name;
+    let loss = if options.force { " Its unsent changes never arrive." } else { "" };
+    options.consent.ask(admin.surface, &format!("{name} leaves {path}.{loss}")).await?;
+    let region = own.find_region(name).await?;
+    options.subject.order(own, Order::RemoveMember { volume, region, is_forced: options.force }).await?;
+    done(format_args!("{name} no longer shares {path}"))
 }
 
 /// Delete this region's copy of the volume, with all its files
@@ -219,21 +199,18 @@ pub struct VolumeRm {
     consent: Consent,
 }
 
-impl Action for VolumeRm {
-    type Reply = Done;
-
-    async fn run(self, admin: &Admin) -> Result<Outcome<Done>> {
-        let own = &admin.region().await?;
-        let (volume, path) = self.find(own).await?;
-        self.consent
-            .ask(
-                admin.surface,
-                &format!("This DELETES the files of {path} here, also those that no other region has."),
-            )
-            .await?;
-        own.operator.remove_volume(volume).await.map_err(failed)?;
-        done(format_args!("{path} is removed from this region"))
-    }
+pub(crate) async fn rm(admin: &Admin, options: VolumeRm) -> Result<Outcome<Done>> {
+    let own = &admin.region().await?;
+    let (volume, path) = options.find(own).await?;
+    options
+        .consent
+        .ask(
+            admin.surface,
+            &format!("This DELETES the files of {path} here, also those that no other region has."),
+        )
+        .await?;
+    own.operator.remove_volume(volume).await.map_err(failed)?;
+    done(format_args!("{path} is removed from this region"))
 }
 
 impl VolumeRm {

@@ -107,7 +107,7 @@ async fn federate(regions: &[Region], sessions: &[Namespace]) -> Result<(), CliE
             regions: Vec::new(),
             group: None,
         };
-        adding::create(first, &options).await?;
+        adding::create_in(first, &options).await?;
     }
     for (path, _) in VOLUMES {
         let path: NsPath = path.parse().map_err(CliError::Other)?;
@@ -120,7 +120,8 @@ async fn federate(regions: &[Region], sessions: &[Namespace]) -> Result<(), CliE
         let reply = first.namespace.session.mutate(&Op::SetAttr { inode: volume.root(), change }).await?;
         reply.outcome.map_err(|refusal| AdminError::Refused { path: path.to_string(), refusal })?;
         for joiner in &all[1..] {
-            adding::join(joiner, &VolumeJoin { path: path.clone(), cache_size: None, group: None }).await?;
+            adding::join_in(joiner, &VolumeJoin { path: path.clone(), cache_size: None, group: None })
+                .await?;
         }
         try_join_all(all.iter().map(|member| member.order(Order::Sync(volume)))).await?;
     }
