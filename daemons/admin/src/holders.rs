@@ -1,5 +1,6 @@
 //! Who has a file open, locked or delegated, and who waits.
 
+use crate::call;
 use crate::paths::{Links, Paths, paths_of};
 use crate::words::{or_dash, silent_groups, table};
 use mooseng_core::id::{IdKind, InodeId};
@@ -20,10 +21,7 @@ pub struct Holders {
 }
 
 async fn list(leader: &mut LeaderRoute, subject: Subject) -> Result<ListHoldingsReply, LeaderError> {
-    let request = &ListHoldingsRequest { subject: Some(subject) };
-    leader
-        .call(|channel, end| async move { AdminClient::new(channel).list_holdings(request, end).await })
-        .await
+    call!(leader, AdminClient::list_holdings, ListHoldingsRequest { subject: Some(subject) })
 }
 
 /// The inode at a path. Unlike a lookup in a session, this recalls nothing.

@@ -1,5 +1,6 @@
 //! Lists and sets the quotas of users and groups.
 
+use crate::call;
 use crate::words::count;
 use mooseng_core::namespace::QuotaLimits;
 use mooseng_core::owner::{Owner, OwnerReport};
@@ -29,9 +30,7 @@ pub async fn list(
         && range.contains(&first)
         && list.owners.len() < count_max
     {
-        let request = &ListOwnersRequest { first: Some(first.into()) };
-        let call = |channel, end| async move { AdminClient::new(channel).list_owners(request, end).await };
-        let page = route.call(call).await?;
+        let page = call!(route, AdminClient::list_owners, ListOwnersRequest { first: Some(first.into()) })?;
         for wire in page.owners {
             list.owners
                 .push(OwnerReport::try_from(wire).map_err(|error| LeaderError::Refused(error.into()))?);
@@ -46,9 +45,8 @@ pub async fn list(
 
 /// Without any limit, this removes the quota.
 pub async fn set(route: &mut LeaderRoute, owner: Owner, limits: QuotaLimits) -> Result<(), LeaderError> {
-    let request = &SetOwnerQuotaRequest { owner: Some(owner.into()), limits: Some((&limits).into()) };
-    let call = |channel, end| async move { AdminClient::new(channel).set_owner_quota(request, end).await };
-    route.call(call).await.map(drop)
+    let request = SetOwnerQuotaRequest { owner: Some(owner.into()), limits: Some((&limits).into()) };
+    call!(route, AdminClient::set_owner_quota, request).map(drop)
 }
 
 /// A full quota is no fault of the cluster, so this is never a warning.

@@ -1,5 +1,6 @@
 //! Finds the files of a slice, and the paths of inodes. It needs no session, so it recalls nothing from any mount.
 
+use crate::call;
 use mooseng_core::id::{IdKind, InodeId, SliceId};
 use mooseng_net::hosts::{LeaderError, LeaderRoute};
 use mooseng_net::proto::admin::find_references_request::Step;
@@ -33,9 +34,7 @@ async fn search(
     let mut all = FindReferencesReply::default();
     let mut next = Some(FindReferencesRequest { step: Some(first) });
     while let Some(request) = &next {
-        let call =
-            |channel, end| async move { AdminClient::new(channel).find_references(request, end).await };
-        let reply = leader.call(call).await?;
+        let reply = call!(leader, AdminClient::find_references, request)?;
         all.files.extend(reply.files);
         all.parents.extend(reply.parents);
         all.names.extend(reply.names);

@@ -1,14 +1,6 @@
 //! The routes, in circles: for anyone, for all who are signed in, for readers, for auditors, and for operators. The
 //! circle's layer checks the caller before a handler reads the request.
 
-/// Calls a method of the metadata leader.
-macro_rules! call {
-    ($leader:expr, $client:ident::$method:ident, $request:expr) => {{
-        let request = &$request;
-        $leader.call(|channel, end| async move { $client::new(channel).$method(request, end).await }).await
-    }};
-}
-
 mod actions;
 mod assets;
 mod audit_log;

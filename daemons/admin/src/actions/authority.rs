@@ -1,14 +1,13 @@
 //! `mooseng security ca show`. A rotation also renews a credential on this computer, so it is no action.
 
 use crate::action::Outcome;
-use crate::actions::host::hosts::call_hosts;
 use crate::ca::{Rotation, awaited, step};
 use crate::context::Admin;
 use crate::error::Result;
 use crate::leader::Leader;
 use clap::Args;
 use mooseng_net::hosts::to_hex;
-use mooseng_net::proto::hosts::{RotationStatusReply, RotationStatusRequest};
+use mooseng_net::proto::hosts::{HostsClient, RotationStatusReply, RotationStatusRequest};
 
 /// Show the CA, the step of a rotation, and the members that it waits for
 #[derive(Args)]
@@ -21,8 +20,5 @@ pub(crate) async fn show(admin: &Admin, _: CaShow) -> Result<Outcome<Rotation>> 
 }
 
 pub async fn status(leader: &mut Leader) -> Result<RotationStatusReply> {
-    call_hosts(leader, async |client, deadline| {
-        client.rotation_status(&RotationStatusRequest {}, deadline).await
-    })
-    .await
+    leader.call_hosts(HostsClient::rotation_status, &RotationStatusRequest {}).await
 }

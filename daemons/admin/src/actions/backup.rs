@@ -1,7 +1,6 @@
 //! `mooseng backup ls`. The other verbs read or write a file on this computer.
 
 use crate::action::Outcome;
-use crate::actions::host::chunk_servers::report;
 use crate::context::Admin;
 use crate::error::Result;
 use crate::words::{human_duration, human_size, silent_groups, table};
@@ -16,7 +15,7 @@ use utoipa::ToSchema;
 pub struct BackupLs {}
 
 pub(crate) async fn ls(admin: &Admin, _: BackupLs) -> Result<Outcome<HeldBackups>> {
-    let report = report(&mut admin.leader()).await?;
+    let report = admin.leader().report().await?;
     let held_bytes = report.backup.unwrap_or_default().held_bytes;
     let silent = silent_groups(&report.silent_groups);
     let backups = report

@@ -1,6 +1,7 @@
 //! `mooseng config`: lists, changes and resets the cluster-wide settings.
 
 use crate::action::Outcome;
+use crate::call;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
 use crate::value::{ByteSize, FromText, Percent};
@@ -9,7 +10,7 @@ use clap::Args;
 use mooseng_core::label::Label;
 use mooseng_core::schedule::PointSchedule;
 use mooseng_core::setting::{BACKUPS_HELD, Setting};
-use mooseng_net::proto::admin::{ClusterSetting, ListSettingsRequest, SetSettingRequest};
+use mooseng_net::proto::admin::{AdminClient, ClusterSetting, ListSettingsRequest, SetSettingRequest};
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -74,15 +75,11 @@ pub struct Settings(BTreeMap<String, Value>);
 
 async fn change(admin: &Admin, setting: ClusterSetting) -> Result<()> {
     let request = SetSettingRequest { setting: Some(setting) };
-    admin.leader().call(async |admin, deadline| admin.set_setting(&request, deadline).await).await.map(drop)
+    call!(admin.leader(), AdminClient::set_setting, request).map(drop)
 }
 
 async fn list(admin: &Admin, only: Option<Setting>) -> Result<Outcome<Settings>> {
-    let mut all = admin
-        .leader()
-        .call(async |admin, deadline| admin.list_settings(&ListSettingsRequest {}, deadline).await)
-        .await?
-        .settings;
+    let mut all = call!(admin.leader(), AdminClient::list_settings, ListSettingsRequest {})?.settings;
     all.retain(|entry| only.is_none_or(|setting| setting.name() == entry.name));
     let reply = Settings(all.iter().map(|entry| (entry.name.clone(), json_value(entry))).collect());
     Ok(Outcome::new(reply, table(["SETTING", "VALUE"], all.into_iter().map(row))))

@@ -1,7 +1,6 @@
 //! Lists the credentials and tokens that are valid, and revokes credentials. It shows no secret.
 
 use crate::action::{Done, Outcome, done};
-use crate::actions::host::hosts::call_hosts;
 use crate::consent::Consent;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
@@ -15,7 +14,8 @@ use mooseng_machine::calendar::utc;
 use mooseng_net::hosts::to_hex;
 use mooseng_net::proto::hosts::token_grant::Kind;
 use mooseng_net::proto::hosts::{
-    ListIdentitiesReply, ListIdentitiesRequest, RevokeIdentityRequest, TokenStatus, revoke_identity_request,
+    HostsClient, ListIdentitiesReply, ListIdentitiesRequest, RevokeIdentityRequest, TokenStatus,
+    revoke_identity_request,
 };
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -115,10 +115,7 @@ pub(crate) async fn revoke(admin: &Admin, options: CredentialRevoke) -> Result<O
         subject: Some(revoke_identity_request::Subject::Principal(principal.to_string())),
         force,
     };
-    call_hosts(&mut admin.leader(), async |client, deadline| {
-        client.revoke_identity(&request, deadline).await
-    })
-    .await?;
+    admin.leader().call_hosts(HostsClient::revoke_identity, &request).await?;
     done(format_args!("{principal} is no longer admitted"))
 }
 
@@ -148,7 +145,7 @@ pub async fn find_token(leader: &mut Leader, id: [u8; ID_BYTES]) -> Result<Bytes
 
 async fn page(leader: &mut Leader, after: String) -> Result<ListIdentitiesReply> {
     let request = ListIdentitiesRequest { after };
-    call_hosts(leader, async |client, deadline| client.list_identities(&request, deadline).await).await
+    leader.call_hosts(HostsClient::list_identities, &request).await
 }
 
 pub fn id(token: &TokenStatus) -> String {

@@ -2,6 +2,7 @@
 
 use crate::action::{Done, Outcome, done};
 use crate::actions::token::{TOKEN_LIFETIME, invite, token_request};
+use crate::call;
 use crate::consent::Consent;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
@@ -17,7 +18,6 @@ use mooseng_core::identity::{Principal, Role};
 use mooseng_core::namespace::path_text;
 use mooseng_fs::broker::BrokeredExport;
 use mooseng_meta_state::hosts::Grant;
-use mooseng_net::proto::admin::AdminClient;
 use mooseng_net::proto::exports::{
     self as wire, ExportStatus, ExportsClient, GrantExportRequest, ListExportsRequest, RevokeExportRequest,
 };
@@ -51,10 +51,7 @@ pub(crate) async fn create(admin: &Admin, command: ExportCreate) -> Result<Outco
     let path = Bytes::from([b"/", &names.join(&b'/')[..]].concat());
     let broker = broker.map(|broker| broker.to_string()).unwrap_or_default();
     let request = GrantExportRequest { name, path, rule: Some(rule.into()), broker, classes };
-    let reply = admin
-        .leader()
-        .call(async |admin, deadline| exports(&admin).grant_export(&request, deadline).await)
-        .await?;
+    let reply = call!(admin.leader(), ExportsClient::grant_export, request)?;
     let export = export_of(reply.export)?;
     let name = export.name().to_owned();
     if let Some(broker) = &export.broker {
@@ -134,17 +131,11 @@ pub(crate) async fn rm(admin: &Admin, ExportRm { name, consent }: ExportRm) -> R
     // This names the principal, so that a repeated request cannot hit a new export.
     for (export, _) in all {
         let request = RevokeExportRequest { principal: export.principal.to_string() };
-        let revoke =
-            async |admin: AdminClient, deadline| exports(&admin).revoke_export(&request, deadline).await;
-        while leader.call(&revoke).await?.sessions > 0 {
+        while call!(leader, ExportsClient::revoke_export, request)?.sessions > 0 {
             tokio::time::sleep(REVOKE_PAUSE).await;
         }
     }
     done(format_args!("{name} is revoked, and its sessions have ended"))
-}
-
-fn exports(admin: &AdminClient) -> ExportsClient {
-    ExportsClient::new(admin.channel().clone())
 }
 
 fn export_of(export: Option<wire::Export>) -> Result<Export> {
@@ -220,9 +211,7 @@ fn parse_operations(text: &str) -> Result<Operations, String> {
 pub async fn key(leader: &mut Leader, name: &str) -> Result<BrokeredExport> {
     let mut request = ListExportsRequest::default();
     loop {
-        let list =
-            async |admin: AdminClient, deadline| exports(&admin).list_secrets(&request, deadline).await;
-        let page = leader.call(list).await?.exports;
+        let page = call!(leader, ExportsClient::list_secrets, request)?.exports;
         if page.is_empty() {
             return Err(AdminError::Other(format!(
                 "{name} has no export with a broker; see `mooseng export ls`, and --broker of `mooseng export create`"
@@ -243,10 +232,7 @@ pub async fn list(leader: &mut Leader) -> Result<Vec<(Export, ExportStatus)>> {
     let mut all = Vec::<(Export, ExportStatus)>::new();
     loop {
         let after = all.last().map(|(last, _)| last.principal.to_string()).unwrap_or_default();
-        let request = ListExportsRequest { after };
-        let page = leader
-            .call(async |admin, deadline| exports(&admin).list_exports(&request, deadline).await)
-            .await?;
+        let page = call!(leader, ExportsClient::list_exports, ListExportsRequest { after })?;
         if page.exports.is_empty() {
             return Ok(all);
         }

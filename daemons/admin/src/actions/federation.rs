@@ -47,11 +47,8 @@ pub fn parse_rate(text: &str) -> Result<Rate, String> {
 
 /// Needs no session, so readers may call it.
 pub async fn describe_regions(admin: &Admin) -> Result<Regions> {
-    let env = &admin.env;
-    let mut leader = admin.leader();
-    let reply = leader
-        .call(async |admin, end| Regions::fetch(admin.channel().clone(), env.clock().wall(), end).await);
-    let regions = reply.await?.ok_or(ConflictError::Unexpected)?;
+    let fetch = async |channel, end| Regions::fetch(channel, admin.env.clock().wall(), end).await;
+    let regions = admin.leader().call(fetch).await?.ok_or(ConflictError::Unexpected)?;
     if regions.is_federated() { Ok(regions) } else { Err(failed(NOT_FEDERATED.to_owned())) }
 }
 

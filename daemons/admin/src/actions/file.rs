@@ -8,6 +8,7 @@ mod summary;
 mod which;
 
 use crate::action::Outcome;
+use crate::call;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
 use crate::leader::Leader;
@@ -112,10 +113,8 @@ impl FileInfo {
         let damaged = self.damaged.insert(BTreeSet::new());
         for batch in slices.chunks(DAMAGE_SLICES_MAX) {
             let request = FindDamageRequest { slices: batch.to_vec() };
-            let reply = leader.call(async |admin, deadline| {
-                DrainClient::new(admin.channel().clone()).find_damage(&request, deadline).await
-            });
-            damaged.extend(reply.await?.parts.iter().map(|part| (part.slice, part.index)));
+            let reply = call!(leader, DrainClient::find_damage, request)?;
+            damaged.extend(reply.parts.iter().map(|part| (part.slice, part.index)));
         }
         Ok(())
     }

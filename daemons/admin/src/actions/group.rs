@@ -2,6 +2,7 @@
 
 use crate::action::Outcome;
 use crate::actions::slot::moving::{Moved, Mover};
+use crate::call;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
 use crate::groups::{GroupSummary, summaries};
@@ -10,7 +11,6 @@ use clap::Args;
 use mooseng_core::env::sleep;
 use mooseng_core::random::Rng;
 use mooseng_meta_state::GROUPS_MAX;
-use mooseng_net::proto::admin::AdminClient;
 use mooseng_net::proto::groups::{
     AddGroupRequest, LayoutClient, MoveLeaderRequest, PlaceGroupRequest, RemoveGroupRequest,
 };
@@ -166,19 +166,12 @@ pub struct GroupLeader {
     leader: u64,
 }
 
-fn layout(admin: &AdminClient) -> LayoutClient {
-    LayoutClient::new(admin.channel().clone())
-}
-
 /// Adds `count` groups, waits until they can take slots, and returns their numbers.
 async fn add(admin: &Admin, count: u64) -> Result<Vec<u64>> {
     let Admin { env, settings, .. } = admin;
     let (timeout, mut leader) = (settings.timeout, admin.leader());
     let nonce = env.rng("added groups", 0).word();
-    let mut ask = async |group| {
-        let request = AddGroupRequest { group, nonce };
-        leader.call(async |admin, deadline| layout(&admin).add_group(&request, deadline).await).await
-    };
+    let mut ask = async |group| call!(leader, LayoutClient::add_group, AddGroupRequest { group, nonce });
     let (mut last, mut added) = (ask(1).await?.groups, Vec::new());
     if last.saturating_add(count) > GROUPS_MAX {
         return Err(AdminError::Other(format!(
@@ -213,10 +206,7 @@ async fn remove(admin: &Admin, group: u64) -> Result<()> {
     let mut progress_at = env.clock().now();
     let mut slots = u32::MAX;
     loop {
-        let request = RemoveGroupRequest { group };
-        let reply = leader
-            .call(async |admin, deadline| layout(&admin).remove_group(&request, deadline).await)
-            .await?;
+        let reply = call!(leader, LayoutClient::remove_group, RemoveGroupRequest { group })?;
         if reply.removed {
             return Ok(());
         }
@@ -238,9 +228,7 @@ async fn remove(admin: &Admin, group: u64) -> Result<()> {
 async fn pin(admin: &Admin, request: &PlaceGroupRequest) -> Result<()> {
     let Admin { env, settings, .. } = admin;
     let (group, end, mut leader) = (request.group, env.clock().now() + settings.timeout, admin.leader());
-    let mut ask = async || {
-        leader.call(async |admin, deadline| layout(&admin).place_group(request, deadline).await).await
-    };
+    let mut ask = async || call!(leader, LayoutClient::place_group, request);
     let mut reply = ask().await?;
     while !reply.done && env.clock().now() < end {
         sleep(env, POLL_PAUSE).await;
@@ -269,8 +257,7 @@ async fn move_leader(admin: &Admin, request: MoveLeaderRequest) -> Result<()> {
     let Admin { env, settings, .. } = admin;
     let (end, mut leader) = (env.clock().now() + settings.timeout, admin.leader());
     loop {
-        let reply = leader.call(async |admin, deadline| layout(&admin).move_leader(&request, deadline).await);
-        match reply.await?.leader {
+        match call!(leader, LayoutClient::move_leader, request)?.leader {
             server if server == request.server => return Ok(()),
             server if env.clock().now() >= end => {
                 return Err(AdminError::Other(format!("server {server} still leads; see `mooseng status`")));

@@ -3,7 +3,6 @@
 pub mod chunk_servers;
 pub mod disks;
 pub mod drain;
-pub mod hosts;
 pub mod label;
 pub mod ls;
 pub mod maintenance;

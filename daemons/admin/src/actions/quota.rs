@@ -3,6 +3,7 @@
 mod names;
 
 use crate::action::{Done, Outcome, done};
+use crate::call;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
 use crate::namespace::Namespace;
@@ -16,7 +17,7 @@ use mooseng_core::namespace::{Limit, Op, Quota, QuotaLimits, Refusal};
 use mooseng_core::owner::{Owner, OwnerReport};
 use mooseng_core::time::WallTime;
 use mooseng_machine::calendar::utc;
-use mooseng_net::proto::admin::ListQuotasRequest;
+use mooseng_net::proto::admin::{AdminClient, ListQuotasRequest};
 use names::Names;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -249,7 +250,7 @@ async fn list(namespace: &Namespace) -> Result<Vec<Report>> {
     let (mut leader, mut names, mut reports) = (namespace.leader(), BTreeMap::new(), Vec::new());
     let mut request = ListQuotasRequest::default();
     loop {
-        let page = leader.call(async |admin, deadline| admin.list_quotas(&request, deadline).await).await?;
+        let page = call!(leader, AdminClient::list_quotas, request)?;
         let Some(last) = page.directories.last() else { break };
         request.after = *last;
         for directory in page.directories.into_iter().filter_map(InodeId::from_raw) {

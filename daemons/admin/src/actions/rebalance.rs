@@ -1,7 +1,7 @@
 //! `mooseng disk rebalance`: moves parts from full chunk servers to emptier ones.
 
 use crate::action::{Done, Outcome, done};
-use crate::actions::host::chunk_servers::report;
+use crate::call;
 use crate::context::Admin;
 use crate::error::Result;
 use crate::rebalance::{RebalanceProgress, describe, percent, utilisation_ppm, warning};
@@ -9,7 +9,9 @@ use crate::value::{FromText, Percent};
 use crate::words::{count, human_size, liveness_name, or_dash, table};
 use clap::Args;
 use mooseng_meta_state::Rebalance;
-use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport, RebalanceReport, SetRebalanceRequest};
+use mooseng_net::proto::admin::{
+    AdminClient, ChunkServerHealth, LeaderReport, RebalanceReport, SetRebalanceRequest,
+};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -40,7 +42,7 @@ pub(crate) async fn stop(admin: &Admin, _: RebalanceStop) -> Result<Outcome<Done
 pub struct RebalanceShow {}
 
 pub(crate) async fn show(admin: &Admin, _: RebalanceShow) -> Result<Outcome<Balance>> {
-    let report = &report(&mut admin.leader()).await?;
+    let report = &admin.leader().report().await?;
     let servers = report.chunk_servers.iter().map(|chunk| DiskFill {
         server: chunk.server,
         part_bytes: chunk.part_bytes,
@@ -67,7 +69,7 @@ pub struct DiskFill {
 
 async fn order(admin: &Admin, threshold_percent: Option<u32>) -> Result<()> {
     let request = SetRebalanceRequest { threshold_percent };
-    admin.leader().call(async |admin, deadline| admin.set_rebalance(&request, deadline).await).await.map(drop)
+    call!(admin.leader(), AdminClient::set_rebalance, request).map(drop)
 }
 
 fn threshold_percent(text: &str) -> Result<u32, &'static str> {

@@ -2,6 +2,7 @@
 
 use crate::action::{Done, Outcome, done};
 use crate::actions::upgrade::own_levels;
+use crate::call;
 use crate::consent::Consent;
 use crate::context::{Admin, Surface};
 use crate::error::{AdminError, Result};
@@ -9,7 +10,7 @@ use crate::holders::{Holders, Holdings, Subject};
 use crate::leader::Leader;
 use crate::words::{human_duration, or_dash, present, silent_groups, table};
 use clap::{Args, value_parser};
-use mooseng_net::proto::admin::{EvictSessionRequest, ListSessionsRequest, SessionStatus};
+use mooseng_net::proto::admin::{AdminClient, EvictSessionRequest, ListSessionsRequest, SessionStatus};
 use mooseng_net::proto::metadata::ClientInfo;
 use serde::Serialize;
 use std::path::Path;
@@ -73,7 +74,7 @@ pub(crate) async fn evict(admin: &Admin, options: SessionEvict) -> Result<Outcom
     consent.announce("There is no such session.")?;
     // A new leader does not know of the request.
     let (request, mut existed) = (EvictSessionRequest { session }, false);
-    while leader.call(async |admin, deadline| admin.evict_session(&request, deadline).await).await?.exists {
+    while call!(leader, AdminClient::evict_session, request)?.exists {
         existed = true;
         tokio::time::sleep(EVICT_PAUSE).await;
     }
@@ -98,7 +99,7 @@ pub async fn list(leader: &mut Leader, surface: Surface) -> Result<Vec<SessionSt
     let mut sessions = Vec::<SessionStatus>::new();
     loop {
         let request = ListSessionsRequest { after: sessions.last().map_or(0, |last| last.session) };
-        let page = leader.call(async |admin, deadline| admin.list_sessions(&request, deadline).await).await?;
+        let page = call!(leader, AdminClient::list_sessions, request)?;
         if page.sessions.is_empty() {
             return Ok(sessions);
         }

@@ -1,7 +1,7 @@
 //! Creates and ends the tokens of hosts, users and services.
 
 use crate::action::{Done, Outcome, done};
-use crate::actions::host::hosts::{call_hosts, find_host, list_hosts};
+use crate::actions::host::chunk_servers::find_host;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
 use crate::leader::Leader;
@@ -13,7 +13,7 @@ use mooseng_core::identity::Principal;
 use mooseng_meta_state::hosts::{Grant, usual_metadata_hosts};
 use mooseng_net::hosts::{Token, command_with_token, from_hex};
 use mooseng_net::proto::hosts::{
-    CreateTokenRequest, HostStage, RevokeIdentityRequest, revoke_identity_request,
+    CreateTokenRequest, HostStage, HostsClient, RevokeIdentityRequest, revoke_identity_request,
 };
 use serde::Serialize;
 use std::time::Duration;
@@ -53,10 +53,7 @@ pub async fn invite(
     request: &CreateTokenRequest,
     arguments: &str,
 ) -> Result<Outcome<Invitation>> {
-    let reply = call_hosts(&mut admin.leader(), async |client, deadline| {
-        client.create_token(request, deadline).await
-    })
-    .await?;
+    let reply = admin.leader().call_hosts(HostsClient::create_token, request).await?;
     Ok(Invitation::outcome(place, Duration::from_millis(request.lifetime_ms), reply.token, arguments))
 }
 
@@ -153,7 +150,7 @@ pub(crate) async fn rm(admin: &Admin, options: TokenRm) -> Result<Outcome<Done>>
         force: false,
         subject: Some(revoke_identity_request::Subject::TokenHash(hash)),
     };
-    call_hosts(leader, async |client, deadline| client.revoke_identity(&request, deadline).await).await?;
+    leader.call_hosts(HostsClient::revoke_identity, &request).await?;
     done("the token is no longer valid; `mooseng host ls` shows which hosts have joined")
 }
 
@@ -174,7 +171,7 @@ async fn has_metadata(leader: &mut Leader, options: &HostToken) -> Result<bool> 
     if options.chunks_only || options.with_metadata {
         return Ok(options.with_metadata);
     }
-    let hosts = list_hosts(leader).await?;
+    let hosts = leader.hosts().await?;
     let count = hosts.iter().filter(|host| host.metadata && host.stage() == HostStage::Member).count();
     match usual_metadata_hosts().saturating_sub(count) {
         0 => Ok(false),

@@ -3,7 +3,7 @@
 pub mod status;
 
 use crate::action::{Done, Outcome, done};
-use crate::actions::host::chunk_servers::report;
+use crate::call;
 use crate::consent::Consent;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
@@ -18,17 +18,12 @@ pub struct UpgradeShow {}
 
 pub(crate) async fn show(admin: &Admin, _: UpgradeShow) -> Result<Outcome<status::UpgradeState>> {
     let leader = &mut admin.leader();
-    let reply = leader
-        .call(async |admin, deadline| {
-            let client = UpgradeClient::new(admin.channel().clone());
-            client.upgrade_status(&UpgradeStatusRequest {}, deadline).await
-        })
-        .await?;
+    let reply = call!(leader, UpgradeClient::upgrade_status, UpgradeStatusRequest {})?;
     let sessions = super::session::list(leader, admin.surface).await?;
     let clients = sessions.into_iter().filter_map(|session| session.client);
     let mounts: Vec<_> = clients.filter(|client| !client.mount_point.is_empty()).collect();
     let has_large_host = reply.servers.iter().any(|server| server.disks.len() > 1);
-    let warning = if has_large_host { status::pause_warning(&report(leader).await?) } else { None };
+    let warning = if has_large_host { status::pause_warning(&leader.report().await?) } else { None };
     let mut lines = Vec::from_iter(warning.iter().map(|warning| format!("warning: {warning}")));
     lines.extend(status::lines(&reply, &mounts));
     Ok(Outcome::new(status::UpgradeState::of(&reply, &mounts, warning), lines))
@@ -49,13 +44,7 @@ pub(crate) async fn finish(admin: &Admin, options: UpgradeFinish) -> Result<Outc
             "The servers will write the formats of their build. No older build can run afterwards.",
         )
         .await?;
-    let mut leader = admin.leader();
-    let reply = leader
-        .call(async |admin, deadline| {
-            let client = UpgradeClient::new(admin.channel().clone());
-            client.finish_upgrade(&FinishUpgradeRequest {}, deadline).await
-        })
-        .await?;
+    let reply = call!(admin.leader(), UpgradeClient::finish_upgrade, FinishUpgradeRequest {})?;
     if !reply.refusal.is_empty() {
         return Err(AdminError::Other(format!(
             "{}; see `mooseng cluster upgrade show`",

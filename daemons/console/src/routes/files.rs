@@ -7,6 +7,7 @@ use crate::tree::{path_names, path_text};
 use axum::Json;
 use axum::extract::Query;
 use futures::{StreamExt, stream};
+use mooseng_admin::call;
 use mooseng_admin::namespace::{Namespace, attr_of, unexpected_reply};
 use mooseng_admin::path::NsPath;
 use mooseng_admin::paths::{Links, paths_of};

@@ -9,13 +9,13 @@ mod verify;
 use super::client::{parse_subcommand, run_client, with_subcommands};
 use super::failure::CliError;
 use clap::{ArgMatches, Command, Subcommand};
+use mooseng_admin::call;
 use mooseng_admin::context::ClientSettings;
 use mooseng_admin::leader::Leader;
 use mooseng_admin::path::NsPath;
 use mooseng_core::env::Address;
 use mooseng_machine::RealEnv;
 use mooseng_net::metaloggers::SILENT_AFTER;
-use mooseng_net::proto::admin::AdminClient;
 use mooseng_net::proto::audit::AuditClient;
 use mooseng_net::proto::metalogger::{ListMetaloggersRequest, MetaloggersClient};
 use mooseng_net::rpc::{Channel, ChannelConfig};
@@ -91,12 +91,9 @@ async fn metaloggers(
     settings: &ClientSettings,
     wanted: Option<&str>,
 ) -> Result<Vec<Metalogger>, CliError> {
-    let list = async |admin: AdminClient, deadline| {
-        MetaloggersClient::new(admin.channel().clone())
-            .list_metaloggers(&ListMetaloggersRequest {}, deadline)
-            .await
-    };
-    let mut listed = Leader::new(env, settings.clone()).call(list).await?.metaloggers;
+    let mut leader = Leader::new(env, settings.clone());
+    let mut listed =
+        call!(leader, MetaloggersClient::list_metaloggers, ListMetaloggersRequest {})?.metaloggers;
     listed.retain(|one| one.report.as_ref().is_none_or(|report| !report.address.is_empty()));
     listed.retain(|one| wanted.is_none_or(|wanted| one.name == wanted));
     listed.sort_by_key(|one| one.report.is_none() || u128::from(one.silent_ms) >= SILENT_AFTER.as_millis());

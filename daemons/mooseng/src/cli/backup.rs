@@ -9,7 +9,6 @@ use super::output::{count, escaped, human_size, print_json, print_line};
 use super::restore::plan::advise;
 use super::{archive, master_keys};
 use clap::{ArgMatches, Args};
-use mooseng_admin::actions::host::chunk_servers::report;
 use mooseng_admin::context::ClientSettings;
 use mooseng_admin::leader::Leader;
 use mooseng_core::id::ClusterId;
@@ -98,11 +97,11 @@ pub(super) fn create(matches: &ArgMatches) -> Result<(), CliError> {
     run_client(settings, async |env, settings| {
         let hold = !options.no_hold;
         let mut leader = Leader::new(&env, settings.clone());
-        let before = report(&mut leader).await?.held_backups;
+        let before = leader.report().await?.held_backups;
         let taken = backup::take(&mut leader_client(&env, settings), &mut target, hold).await;
         print_info(path, "written", &taken.map_err(|error| name_file(path, error))?, options.json)?;
         // The backup has succeeded, even if the leader is gone now.
-        let Ok(after) = report(&mut leader).await else { return Ok(()) };
+        let Ok(after) = leader.report().await else { return Ok(()) };
         before.iter().filter(|old| !after.held_backups.contains(old)).try_for_each(|old| {
             let time = utc(WallTime(old.time));
             advise(

@@ -6,7 +6,6 @@ use super::output::{print_line, surface};
 use super::{credential, renewal};
 use clap::{ArgMatches, Args};
 use mooseng_admin::actions::authority::status;
-use mooseng_admin::actions::host::hosts::call_hosts;
 use mooseng_admin::ca::{awaited, step};
 use mooseng_admin::consent::Consent;
 use mooseng_admin::context::ClientSettings;
@@ -17,7 +16,7 @@ use mooseng_machine::RealEnv;
 use mooseng_meta_state::hosts::RotationStage;
 use mooseng_net::hosts::to_hex;
 use mooseng_net::keys::KeyClient;
-use mooseng_net::proto::hosts::RotateAuthorityRequest;
+use mooseng_net::proto::hosts::{HostsClient, RotateAuthorityRequest};
 use mooseng_net::rpc::route::MemberList;
 use std::time::Duration;
 
@@ -83,7 +82,7 @@ async fn rotate(
         consent.ask(surface(), &format!("{EFFECT}{skipped}{lost}")).await?;
     }
     consent.announce("This follows the rotation in progress.")?;
-    call_hosts(leader, async |client, deadline| client.rotate_authority(&request, deadline).await).await?;
+    leader.call_hosts(HostsClient::rotate_authority, &request).await?;
     let end = (request.steps + 1).next_multiple_of(RotationStage::ALL.len() as u64);
     let (mut steps, mut intervals, mut named) = (None, 0, Vec::new());
     loop {

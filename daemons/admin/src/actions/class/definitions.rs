@@ -8,7 +8,6 @@ use crate::words::{human_size, or_dash, silent_groups, table};
 use clap::Args;
 use mooseng_core::class::{ClassDefinition, Since};
 use mooseng_net::proto::admin::HealthRequest;
-use mooseng_net::rpc::{CallError, Status};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -52,12 +51,7 @@ pub(crate) async fn create(admin: &Admin, options: ClassCreate) -> Result<Outcom
 pub struct ClassLs {}
 
 pub(crate) async fn ls(admin: &Admin, _: ClassLs) -> Result<Outcome<ClassList>> {
-    let mut leader = admin.leader();
-    let call = leader.call(async |admin, deadline| {
-        let reply = admin.health(&HealthRequest { brief: true }, deadline).await?;
-        reply.report.ok_or_else(|| CallError::Status(Status::not_leader(None)))
-    });
-    let report = call.await?;
+    let report = admin.leader().health_for(HealthRequest { brief: true }).await?.report.unwrap_or_default();
     if let Some(silent) = silent_groups(&report.silent_groups) {
         admin.surface.warn(format_args!("warning: {silent}, so the sizes are too low; see `mooseng status`"));
     }

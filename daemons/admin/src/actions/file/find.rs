@@ -2,13 +2,14 @@
 
 use super::which::{self, Id};
 use crate::action::{Outcome, Stream};
+use crate::call;
 use crate::context::Admin;
 use crate::error::Result;
 use crate::holders::Holdings;
 use clap::{ArgGroup, Args};
 use mooseng_core::class::StorageClass;
 use mooseng_core::namespace::path_text;
-use mooseng_net::proto::admin::{FileFilter, FindFilesRequest, SliceKind};
+use mooseng_net::proto::admin::{AdminClient, FileFilter, FindFilesRequest, SliceKind};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -59,7 +60,7 @@ pub(crate) async fn find(admin: &Admin, options: FileFind) -> Result<Outcome<Str
     let mut skipped = 0_u64;
     let mut is_empty = true;
     loop {
-        let reply = leader.call(async |admin, deadline| admin.find_files(&request, deadline).await).await?;
+        let reply = call!(leader, AdminClient::find_files, request)?;
         is_empty &= reply.paths.is_empty();
         for path in reply.paths {
             let text = if options.null {

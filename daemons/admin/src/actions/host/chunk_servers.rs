@@ -1,14 +1,11 @@
-//! What `host drain`, `host maintenance` and `disk rm` share: they find chunk servers, and call the leader.
+//! What the actions for hosts and disks share: they find a host or a disk by its name or number.
 
 use crate::error::{AdminError, Result};
 use crate::leader::Leader;
 use crate::stop::{Stop, numbered};
 use crate::words::{escaped, human_size};
-use mooseng_core::time::Instant;
-use mooseng_net::proto::admin::{ChunkServerHealth, HealthRequest, LeaderReport};
-use mooseng_net::proto::drain::DrainClient;
-use mooseng_net::proto::hosts::HostStatus;
-use mooseng_net::rpc::{CallError, Code, Status};
+use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport};
+use mooseng_net::proto::hosts::{HostStage, HostStatus};
 use std::fmt::{self, Display};
 
 /// A host with its registered chunk servers, or one chunk server.
@@ -25,12 +22,12 @@ impl Node {
     }
 
     pub async fn find(leader: &mut Leader, name: &str) -> Result<Option<Self>> {
-        let report = report(leader).await?;
+        let report = leader.report().await?;
         if let Some(chunk) = report.chunk_servers.iter().find(|chunk| name.parse() == Ok(chunk.server)) {
             return Ok(Some(Self { host: None, chunks: vec![chunk.clone()] }));
         }
-        let hosts = super::hosts::list_hosts(leader).await?;
-        Ok(super::hosts::select(&hosts, name).map(|host| Self::of_host(host, report)))
+        let hosts = leader.hosts().await?;
+        Ok(select(&hosts, name).map(|host| Self::of_host(host, report)))
     }
 
     pub fn chunk_servers(&self) -> Vec<u64> {
@@ -69,10 +66,10 @@ impl Display for Subject {
 
 /// Finds a disk, or a host that has disks.
 pub async fn resolve(leader: &mut Leader, subject: &Subject) -> Result<Node> {
-    let mut report = report(leader).await?;
+    let mut report = leader.report().await?;
     let (node, problem) = match subject {
         Subject::Host(name) => {
-            let host = super::hosts::find_host(leader, name).await?;
+            let host = find_host(leader, name).await?;
             (Node::of_host(&host, report), format!("host: {} has no disk", escaped(name)))
         }
         Subject::Disk(number) => {
@@ -86,27 +83,18 @@ pub async fn resolve(leader: &mut Leader, subject: &Subject) -> Result<Node> {
     Ok(node)
 }
 
-pub async fn report(leader: &mut Leader) -> Result<LeaderReport> {
-    let not_leader = || Status::not_leader(None).into();
-    leader
-        .call(async |admin, deadline| {
-            admin.health(&HealthRequest::default(), deadline).await?.report.ok_or_else(not_leader)
-        })
-        .await
+/// Finds a host by its name or number. Of several with one name, the newest member counts.
+fn select<'a>(hosts: &'a [HostStatus], node: &str) -> Option<&'a HostStatus> {
+    let named = hosts.iter().filter(|host| host.name == node || node.parse() == Ok(host.number));
+    named.max_by_key(|host| (host.stage() == HostStage::Member, host.number))
 }
 
-/// Calls the `Drain` service. A refusal explains itself, and is passed on as it is.
-pub async fn call<T>(
-    leader: &mut Leader,
-    call: impl AsyncFn(DrainClient, Instant) -> Result<T, CallError>,
-) -> Result<T> {
-    let attempt = leader.call(async |admin, deadline| {
-        match call(DrainClient::new(admin.channel().clone()), deadline).await {
-            Err(CallError::Status(status)) if matches!(status.code, Code::Invalid | Code::Unimplemented) => {
-                Ok(Err(AdminError::Other(escaped(&status.message))))
-            }
-            result => result.map(Ok),
-        }
-    });
-    attempt.await?
+pub async fn find_host(leader: &mut Leader, node: &str) -> Result<HostStatus> {
+    let unknown = || {
+        AdminError::NotFound(format!(
+            "host: there is no host `{}`; `mooseng host ls` lists them",
+            escaped(node)
+        ))
+    };
+    select(&leader.hosts().await?, node).cloned().ok_or_else(unknown)
 }

@@ -1,8 +1,6 @@
 //! `mooseng disk ls`: lists the registered disks, host by host.
 
 use crate::action::Outcome;
-use crate::actions::host::chunk_servers::report;
-use crate::actions::host::hosts::list_hosts;
 use crate::context::Admin;
 use crate::error::Result;
 use crate::words::{human_size, liveness_name, or_dash, table};
@@ -74,8 +72,8 @@ pub struct DiskLs {}
 
 pub(crate) async fn ls(admin: &Admin, _: DiskLs) -> Result<Outcome<Disks>> {
     let leader = &mut admin.leader();
-    let hosts = list_hosts(leader).await?;
-    let disks = report(leader).await?.chunk_servers;
+    let hosts = leader.hosts().await?;
+    let disks = leader.report().await?.chunk_servers;
     let mut rows = Vec::from_iter(disks.iter().map(|disk| DiskRow::new(&hosts, disk)));
     rows.sort_by_key(|row| (row.disk.process, row.disk.server));
     let header = ["HOST", "DISK", "NAME", "PATH", "KIND", "LABELS", "SIZE", "FREE", "STATE"];

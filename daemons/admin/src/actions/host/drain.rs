@@ -1,15 +1,14 @@
 //! `mooseng host drain`: moves all parts off chunk servers while they still serve.
 
-use super::chunk_servers::{Subject, call, resolve};
+use super::chunk_servers::{Subject, resolve};
 use crate::action::{Done, Outcome, all_done};
-use crate::actions::host::chunk_servers::report;
 use crate::consent::Consent;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
 use crate::value::parse_value;
 use crate::verdict::{DrainState, drain_state};
 use clap::Args;
-use mooseng_net::proto::drain::{DrainMode, SetDrainRequest};
+use mooseng_net::proto::drain::{DrainClient, DrainMode, SetDrainRequest};
 use std::time::Duration;
 
 const POLL_PAUSE: Duration = Duration::from_millis(500);
@@ -83,7 +82,7 @@ async fn execute(admin: &Admin, subject: &Subject, options: &DrainOptions) -> Re
     let mut lines = Vec::new();
     for &server in &servers {
         let request = SetDrainRequest { server, mode: mode.into() };
-        call(leader, async |client, deadline| client.set_drain(&request, deadline).await).await?;
+        leader.call_drain(DrainClient::set_drain, &request).await?;
         lines.push(format!("chunk server {server} {state}"));
     }
     match (options.cancel, options.wait) {
@@ -113,7 +112,7 @@ pub async fn wait(admin: &Admin, servers: &[u64]) -> Result<Vec<String>> {
     let (mut polls, mut stuck_polls) = (0_u32, 0);
     let mut drained_polls = 0;
     loop {
-        let report = report(leader).await?;
+        let report = leader.report().await?;
         let mut states = Vec::new();
         // A server that is no longer listed has been retired meanwhile.
         for chunk in report.chunk_servers.iter().filter(|chunk| servers.contains(&chunk.server)) {

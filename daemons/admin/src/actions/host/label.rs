@@ -1,8 +1,7 @@
 //! `mooseng host label`: shows and changes the labels of disks, which decide their pools.
 
-use super::chunk_servers::{Subject, call, resolve};
+use super::chunk_servers::{Subject, resolve};
 use crate::action::{Done, Outcome, all_done};
-use crate::actions::host::chunk_servers::report;
 use crate::classes::definitions;
 use crate::context::Admin;
 use crate::disks::{kind_of, labels_of};
@@ -10,7 +9,7 @@ use crate::error::{AdminError, Result};
 use clap::Args;
 use mooseng_core::label::{Label, Labels};
 use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport};
-use mooseng_net::proto::drain::SetLabelsRequest;
+use mooseng_net::proto::drain::{DrainClient, SetLabelsRequest};
 
 #[derive(Args)]
 struct LabelOptions {
@@ -51,7 +50,7 @@ pub(crate) async fn of_disk(admin: &Admin, command: DiskLabel) -> Result<Outcome
 async fn execute(admin: &Admin, subject: &Subject, options: &LabelOptions) -> Result<Outcome<Done>> {
     let leader = &mut admin.leader();
     let node = resolve(leader, subject).await?;
-    let report = report(leader).await?;
+    let report = leader.report().await?;
     for label in &options.labels {
         if label.is_automatic() {
             return Err(AdminError::Other(format!(
@@ -68,7 +67,7 @@ async fn execute(admin: &Admin, subject: &Subject, options: &LabelOptions) -> Re
     for (disk, labels) in node.chunks.iter().zip(wanted) {
         if !options.labels.is_empty() {
             let request = SetLabelsRequest { server: disk.server, labels: labels.to_string() };
-            call(leader, async |client, deadline| client.set_labels(&request, deadline).await).await?;
+            leader.call_drain(DrainClient::set_labels, &request).await?;
         }
         let all = Vec::from_iter(kind_of(disk).pools(labels).flatten().map(|label| label.to_string()));
         lines.push(format!("disk {}: {}", disk.server, all.join(", ")));

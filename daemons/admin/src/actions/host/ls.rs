@@ -1,7 +1,6 @@
 //! `mooseng host ls`: lists the hosts with their servers.
 
 use crate::action::Outcome;
-use crate::actions::host::hosts::{leader_health, list_hosts};
 use crate::context::Admin;
 use crate::error::Result;
 use crate::words::{liveness_name, or_dash, present, table};
@@ -87,8 +86,8 @@ pub struct HostLs {
 
 pub(crate) async fn ls(admin: &Admin, options: HostLs) -> Result<Outcome<Hosts>> {
     let leader = &mut admin.leader();
-    let hosts = list_hosts(leader).await?;
-    let health = leader_health(leader).await?;
+    let hosts = leader.hosts().await?;
+    let health = leader.health().await?;
     let listed = hosts.iter().filter(|host| options.all || host.stage() != HostStage::Removed);
     let rows = Vec::from_iter(listed.map(|host| Row::new(host, &health)));
     let header = ["HOST", "NUMBER", "RACK", "ADDRESS", "METADATA", "CHUNK", "STATE"];

@@ -1,6 +1,6 @@
 //! `mooseng host maintenance`: keeps chunk servers from counting as lost for a while.
 
-use super::chunk_servers::{Subject, call, resolve};
+use super::chunk_servers::{Subject, resolve};
 use super::ok_to_stop::{obstacles, refusal};
 use crate::action::{Done, Outcome, all_done};
 use crate::context::Admin;
@@ -10,7 +10,7 @@ use crate::stop::Stop;
 use crate::value::FromText;
 use crate::words::human_duration;
 use clap::Args;
-use mooseng_net::proto::drain::SetMaintenanceRequest;
+use mooseng_net::proto::drain::{DrainClient, SetMaintenanceRequest};
 use std::time::Duration;
 
 #[derive(Args)]
@@ -104,5 +104,5 @@ async fn execute(admin: &Admin, subject: &Subject, options: &MaintenanceOptions)
 
 async fn set(leader: &mut Leader, server: u64, duration_ms: u64) -> Result<()> {
     let request = SetMaintenanceRequest { server, duration_ms };
-    call(leader, async |client, deadline| client.set_maintenance(&request, deadline).await).await.map(drop)
+    leader.call_drain(DrainClient::set_maintenance, &request).await.map(drop)
 }

@@ -1,6 +1,6 @@
 //! `mooseng host ok-to-stop`: says whether hosts or servers may stop now. It changes nothing.
 
-use super::chunk_servers::{Node, call};
+use super::chunk_servers::Node;
 use crate::action::Outcome;
 use crate::context::Admin;
 use crate::error::{AdminError, EXIT_ERROR, EXIT_WARNING, Result};
@@ -9,6 +9,7 @@ use crate::stop::Stop;
 use crate::survey::Survey;
 use crate::words::escaped;
 use clap::Args;
+use mooseng_net::proto::drain::DrainClient;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -80,7 +81,7 @@ async fn check(admin: &Admin, names: &[String]) -> Result<Outcome<StopCheck>> {
 
 pub async fn obstacles(leader: &mut Leader, survey: &Survey, stop: &Stop) -> Result<Vec<String>> {
     let request = stop.request(survey);
-    let reply = call(leader, async |client, deadline| client.check_stop(&request, deadline).await).await?;
+    let reply = leader.call_drain(DrainClient::check_stop, &request).await?;
     Ok(stop.obstacles(survey, &reply))
 }
 

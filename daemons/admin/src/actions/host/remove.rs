@@ -1,9 +1,7 @@
 //! `mooseng host rm`: has the leader move a host's data and vote elsewhere, and then refuse it.
 
-use super::chunk_servers::Node;
+use super::chunk_servers::{Node, find_host};
 use crate::action::{Done, Outcome, done};
-use crate::actions::host::chunk_servers::report;
-use crate::actions::host::hosts::{call_hosts, find_host, leader_health};
 use crate::consent::Consent;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
@@ -13,7 +11,7 @@ use crate::verdict::{DrainState, drain_state};
 use crate::words::escaped;
 use clap::Args;
 use mooseng_net::proto::admin::HealthReply;
-use mooseng_net::proto::hosts::{HostStage, HostStatus, RemoveHostRequest};
+use mooseng_net::proto::hosts::{HostStage, HostStatus, HostsClient, RemoveHostRequest};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -40,7 +38,7 @@ pub(crate) async fn rm(admin: &Admin, options: HostRm) -> Result<Outcome<Done>> 
     let leader = &mut admin.leader();
     let host = find_host(leader, &options.host).await?;
     if host.stage() == HostStage::Member {
-        let data = Node::of_host(&host, report(leader).await?).describe_data();
+        let data = Node::of_host(&host, leader.report().await?).describe_data();
         let vote = if host.metadata { "a metadata server, and " } else { "" };
         let effect = format!(
             "This removes the host {} (number {}) FOR GOOD, and cannot be cancelled. It has {vote}{data}. Other hosts \
@@ -51,7 +49,7 @@ pub(crate) async fn rm(admin: &Admin, options: HostRm) -> Result<Outcome<Done>> 
     }
     options.consent.announce("Its removal has begun already.")?;
     let request = RemoveHostRequest { host: host.number, force: options.force };
-    call_hosts(leader, async |client, deadline| client.remove_host(&request, deadline).await).await?;
+    leader.call_hosts(HostsClient::remove_host, &request).await?;
     let departure = follow(leader, request.host, options.wait.unwrap_or(Some(BRIEF_WAIT))).await?;
     match departure.host.stage() {
         HostStage::Removed => {
@@ -73,7 +71,7 @@ pub async fn follow(leader: &mut Leader, number: u64, limit: Option<Duration>) -
     let [began, mut all_answered] = [Instant::now(); 2];
     loop {
         let host = find_host(leader, &number.to_string()).await?;
-        let departure = Departure { host, health: leader_health(leader).await? };
+        let departure = Departure { host, health: leader.health().await? };
         if departure.silent_group().is_none() {
             all_answered = Instant::now();
         }

@@ -1,8 +1,6 @@
 //! `mooseng disk rm`: removes one disk for good.
 
-use super::chunk_servers::call;
 use crate::action::{Done, Outcome, done};
-use crate::actions::host::chunk_servers::report;
 use crate::consent::Consent;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
@@ -13,7 +11,7 @@ use crate::words::{human_size, liveness_name};
 use clap::{Args, value_parser};
 use mooseng_net::proto::admin::LeaderReport;
 use mooseng_net::proto::cluster::ChunkServerLiveness;
-use mooseng_net::proto::drain::{CheckStopRequest, RetireChunkServerRequest};
+use mooseng_net::proto::drain::{CheckStopRequest, DrainClient, RetireChunkServerRequest};
 
 /// How often the command waits for a drain. A slow writer can commit a part after the server was empty.
 const WAITS_MAX: u32 = 5;
@@ -47,18 +45,16 @@ pub(crate) async fn rm(admin: &Admin, options: DiskRm) -> Result<Outcome<Done>> 
     }
     let request = RetireChunkServerRequest { server, force: options.force };
     let mut waits = 0;
-    while let Err(error) =
-        call(leader, async |client, deadline| client.retire_chunk_server(&request, deadline).await).await
-    {
+    while let Err(error) = leader.call_drain(DrainClient::retire_chunk_server, &request).await {
         let is_refusal = matches!(error, AdminError::Other(_));
-        if !is_refusal || waits == WAITS_MAX || !is_draining(&report(leader).await?, server) {
+        if !is_refusal || waits == WAITS_MAX || !is_draining(&leader.report().await?, server) {
             return Err(error);
         }
         admin.surface.say(format_args!("chunk server {server} has parts left; waiting for its drain"))?;
         super::drain::wait(admin, &[server]).await?.iter().try_for_each(|line| admin.surface.say(line))?;
         waits += 1;
     }
-    let hosts = super::hosts::list_hosts(leader).await.unwrap_or_default();
+    let hosts = leader.hosts().await.unwrap_or_default();
     let among_others = hosts.iter().filter(|host| host.disks.len() > 1).find_map(|host| {
         let disk = host.disks.iter().find(|disk| disk.server == server)?;
         Some(format!("to close it, delete /etc/mooseng/disks/{}.toml on {}", disk.name, host.name))
@@ -75,7 +71,7 @@ fn is_draining(report: &LeaderReport, server: u64) -> bool {
 }
 
 async fn effect_of_force(leader: &mut Leader, survey: &Survey, server: u64) -> Result<String> {
-    let report = report(leader).await?;
+    let report = leader.report().await?;
     let Some(chunk) = report.chunk_servers.iter().find(|chunk| chunk.server == server) else {
         return Ok(format!(
             "Chunk server {server} is not registered. This removes it FOR GOOD, with any data on its disk."
@@ -83,7 +79,7 @@ async fn effect_of_force(leader: &mut Leader, survey: &Survey, server: u64) -> R
     };
     let stop = Stop { chunk_servers: vec![server], ..Stop::default() };
     let request = CheckStopRequest { with_trash: true, ..stop.request(survey) };
-    let check = call(leader, async |client, deadline| client.check_stop(&request, deadline).await).await;
+    let check = leader.call_drain(DrainClient::check_stop, &request).await;
     let loss = match (check, report.slices) {
         (Ok(reply), _) if !reply.classes.is_empty() => {
             "Some files cannot be read without it: their data will be LOST."
@@ -113,7 +109,7 @@ async fn effect_on_backups(
         return "";
     }
     let request = CheckStopRequest { of_backups: true, ..stop };
-    match call(leader, async |client, deadline| client.check_stop(&request, deadline).await).await {
+    match leader.call_drain(DrainClient::check_stop, &request).await {
         Ok(reply) if !reply.classes.is_empty() => " Backups need it: some of their data will be LOST.",
         Ok(_) if report.slices.is_some() && backup.held_unreadable == 0 => "",
         _ => " Backups may need it: some of their data may be LOST.",

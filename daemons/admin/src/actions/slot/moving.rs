@@ -1,6 +1,7 @@
 //! Moves any number of slots, one batch at a time. It may be interrupted and repeated.
 
 use crate::action::Outcome;
+use crate::call;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
 use crate::leader::Leader;
@@ -46,20 +47,11 @@ impl Mover {
     }
 
     pub async fn balance(&mut self, on: Option<bool>) -> Result<SlotBalanceReply> {
-        let request = SlotBalanceRequest { on };
-        self.leader
-            .call(async |admin, end| {
-                SlotMovesClient::new(admin.channel().clone()).balance(&request, end).await
-            })
-            .await
+        call!(self.leader, SlotMovesClient::balance, SlotBalanceRequest { on })
     }
 
     async fn ask(&mut self, request: MoveSlotsRequest) -> Result<MoveSlotsReply> {
-        self.leader
-            .call(async |admin, end| {
-                SlotMovesClient::new(admin.channel().clone()).move_slots(&request, end).await
-            })
-            .await
+        call!(self.leader, SlotMovesClient::move_slots, request)
     }
 
     pub async fn check_group(&mut self, field: &str, group: u64) -> Result<()> {

@@ -2,17 +2,15 @@
 
 use crate::action::Outcome;
 use crate::actions::federation::{RegionSession, parse_size};
-use crate::actions::host::chunk_servers::report;
 use crate::actions::slot::moving::Mover;
+use crate::call;
 use crate::context::Admin;
 use crate::error::{Result, failed};
 use crate::path::NsPath;
 use crate::regions::mode_name;
 use clap::Args;
 use mooseng_core::id::{GroupId, VolumeId};
-use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::proto::cluster::{ClusterClient, StatusRequest};
-use mooseng_net::rpc::ChannelConfig;
 use mooseng_volume::{LocalLimits, Mode};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,7 +101,7 @@ pub async fn join_in(own: &RegionSession, options: &VolumeJoin) -> Result<Outcom
 
 /// Held data may take a tenth of the disks. Servers that share a disk count once; a disk of 0 is unknown.
 async fn default_limits(own: &RegionSession, cache_bytes_max: Option<u64>) -> Result<LocalLimits> {
-    let servers = report(&mut own.namespace.leader()).await?.chunk_servers;
+    let servers = own.namespace.leader().report().await?.chunk_servers;
     let disks =
         servers.iter().map(|chunk| ((chunk.disk, (chunk.disk == 0).then_some(chunk.server)), chunk.total));
     let total = BTreeMap::from_iter(disks).into_values().fold(0, u64::saturating_add);
@@ -112,17 +110,7 @@ async fn default_limits(own: &RegionSession, cache_bytes_max: Option<u64>) -> Re
 
 /// The metadata budget of the server that answers.
 async fn memory_budget(own: &RegionSession) -> Result<u64> {
-    let settings = &own.namespace.admin.settings;
-    let mut route = LeaderRoute::new(
-        &own.namespace.admin.env,
-        settings.servers.clone(),
-        ChannelConfig::default(),
-        settings.timeout,
-    )
-    .dividing_timeout();
-    let status = route
-        .call(|channel, end| async move { ClusterClient::new(channel).status(&StatusRequest {}, end).await })
-        .await?;
+    let status = call!(own.namespace.leader().route(), ClusterClient::status, StatusRequest {})?;
     Ok(status.memory.map(|memory| memory.budget).filter(|budget| *budget > 0).unwrap_or(u64::MAX))
 }
 

@@ -3,6 +3,7 @@
 use super::{Metalogger, metaloggers};
 use crate::cli::failure::CliError;
 use crate::cli::output::{count, print_line};
+use mooseng_admin::call;
 use mooseng_admin::context::ClientSettings;
 use mooseng_admin::error::{EXIT_ERROR, EXIT_UNKNOWN};
 use mooseng_admin::leader::Leader;
@@ -10,7 +11,6 @@ use mooseng_core::calendar::utc;
 use mooseng_core::time::WallTime;
 use mooseng_machine::RealEnv;
 use mooseng_meta_logger::audit::{Verdict, verify};
-use mooseng_net::proto::admin::AdminClient;
 use mooseng_net::proto::audit::{AuditChainsClient, ListChainRequest};
 
 pub(super) async fn run(
@@ -19,12 +19,8 @@ pub(super) async fn run(
     since: Option<WallTime>,
     wanted: Option<&str>,
 ) -> Result<(), CliError> {
-    let list = async |admin: AdminClient, deadline| {
-        AuditChainsClient::new(admin.channel().clone())
-            .list_chain(&ListChainRequest::default(), deadline)
-            .await
-    };
-    let marks = Leader::new(env, settings.clone()).call(list).await?.marks;
+    let mut leader = Leader::new(env, settings.clone());
+    let marks = call!(leader, AuditChainsClient::list_chain, ListChainRequest::default())?.marks;
     let check = async |metalogger: &Metalogger| {
         let principal = format!("metalogger/{}", metalogger.name);
         let own = marks.iter().filter(|mark| mark.principal == principal).cloned().collect();

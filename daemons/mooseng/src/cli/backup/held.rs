@@ -5,7 +5,6 @@ use crate::cli::client::{parse_subcommand, run_client};
 use crate::cli::failure::CliError;
 use crate::cli::output::{print_line, surface};
 use clap::{ArgMatches, Args};
-use mooseng_admin::actions::host::chunk_servers::report;
 use mooseng_admin::consent::Consent;
 use mooseng_admin::leader::Leader;
 use mooseng_core::time::WallTime;
@@ -33,7 +32,7 @@ pub(in crate::cli) fn release(matches: &ArgMatches) -> Result<(), CliError> {
     run_client(settings, async |env, settings| {
         let mut client = leader_client(&env, settings.clone());
         if let Some(number) = number {
-            let held = report(&mut Leader::new(&env, settings)).await?.held_backups;
+            let held = Leader::new(&env, settings).report().await?.held_backups;
             let Some(backup) = held.iter().find(|backup| backup.index == number.get()) else {
                 return Err(CliError::Other(format!(
                     "release: backup {number} is not held; see `mooseng backup ls`, or write ./{number} for a file"

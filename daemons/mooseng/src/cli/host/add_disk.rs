@@ -8,7 +8,6 @@ use crate::cli::host::{
 };
 use crate::cli::output::print_line;
 use clap::{ArgMatches, Args, ValueHint, value_parser};
-use mooseng_admin::actions::host::hosts::leader_health;
 use mooseng_admin::value::parse_value;
 use mooseng_core::env::Address;
 use mooseng_core::id::ServerId;
@@ -64,7 +63,7 @@ pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         disks.iter().map(|disk| check(&files, &config, disk, options)).collect::<Result<Vec<_>, _>>()?;
     config.disks.clear();
     run_without_credential(async |env| {
-        let health = leader_health(&mut host::leader(&env, &files, &config)?).await?;
+        let health = host::leader(&env, &files, &config)?.health().await?;
         let members = health.members.iter().map(|member| Address::new(member.address.as_str())).collect();
         let mut leader = LeaderRoute::new(&env, members, ChannelConfig::default(), timeout);
         for (disk, existing) in disks.into_iter().zip(numbers) {

@@ -8,8 +8,8 @@ use crate::cli::process::create_dir;
 use crate::credentials::write_secret;
 use crate::s3::{S3Access, S3Bucket, S3Secret};
 use clap::{ArgMatches, Args, ValueHint};
+use mooseng_admin::call;
 
-use mooseng_admin::actions::host::hosts::leader_health;
 use mooseng_admin::consent::Consent;
 use mooseng_admin::context::ClientSettings;
 use mooseng_admin::disks::label_names;
@@ -22,7 +22,7 @@ use mooseng_core::label::Label;
 use mooseng_machine::RealEnv;
 use mooseng_meta_state::hosts::chunk_process;
 use mooseng_net::buckets::BUCKETS_MAX;
-use mooseng_net::proto::admin::{LeaderReport, SetBucketRequest};
+use mooseng_net::proto::admin::{AdminClient, SetBucketRequest};
 use mooseng_net::proto::buckets::{BucketServerHealth, BucketState};
 use mooseng_net::proto::cluster::{ClusterClient, StatusReply, StatusRequest};
 use std::collections::BTreeSet;
@@ -87,31 +87,24 @@ impl Target {
         self.server.is_none_or(|own| own == server.server)
     }
 
-    async fn report(&mut self) -> Result<LeaderReport, CliError> {
-        Ok(leader_health(&mut self.leader).await?.report.unwrap_or_default())
-    }
-
     async fn status(&mut self) -> Result<StatusReply, CliError> {
-        let status = self.leader.call(async |admin, deadline| {
-            ClusterClient::new(admin.channel().clone()).status(&StatusRequest {}, deadline).await
-        });
-        Ok(status.await?)
+        Ok(call!(self.leader, ClusterClient::status, StatusRequest {})?)
     }
 
     /// Lets the chunk servers serve this bucket under the label, or none. Only an operator may order that.
     async fn order(&mut self, label: Label, bucket: Option<u64>) -> Result<(), CliError> {
         let servers: BTreeSet<u64> = match self.server {
             Some(own) => [own].into(),
-            None => self.report().await?.chunk_servers.iter().map(|disk| disk.process).collect(),
+            None => self.leader.report().await?.chunk_servers.iter().map(|disk| disk.process).collect(),
         };
         let request = SetBucketRequest { label: label.to_string(), bucket, servers: Vec::from_iter(servers) };
-        self.leader.call(async |admin, deadline| admin.set_bucket(&request, deadline).await).await?;
+        call!(self.leader, AdminClient::set_bucket, request)?;
         Ok(())
     }
 
     async fn wait_until_served(&mut self, bucket: u64) -> Result<(), CliError> {
         loop {
-            let report = self.report().await?;
+            let report = self.leader.report().await?;
             let mut servers =
                 report.buckets.iter().filter(|one| one.bucket == bucket).flat_map(|one| &one.servers);
             if servers.any(|server| self.includes(server) && server.state() == BucketState::Serving) {
@@ -206,7 +199,7 @@ async fn claim(
     let label = options.bucket.label;
     let failure = |why: String| CliError::Other(format!("{}: {}", options.url, escaped(&why)));
     let late = |_| failure("it does not answer; check the endpoint and the network".to_owned());
-    let report = target.report().await?;
+    let report = target.leader.report().await?;
     if label.is_automatic()
         || report.chunk_servers.iter().flat_map(label_names).any(|name| name == label.as_str())
     {
@@ -274,7 +267,7 @@ pub(in crate::cli) fn remove(matches: &ArgMatches) -> Result<(), CliError> {
                 "label: this host has no bucket {label}; see `mooseng status`"
             )));
         }
-        let report = target.report().await?;
+        let report = target.leader.report().await?;
         // No server has named a bucket without a label, so it may be this one.
         for bucket in report.buckets.iter().filter(|one| ["", label.as_str()].contains(&one.label.as_str())) {
             let stays =

@@ -7,7 +7,6 @@ use crate::cli::output::print_line;
 use crate::cli::redeem::{nonce, parse_token};
 use crate::credentials;
 use clap::{ArgMatches, Args};
-use mooseng_admin::actions::host::hosts::list_hosts;
 use mooseng_admin::actions::host::remove::{BRIEF_WAIT, Departure, follow};
 use mooseng_admin::actions::token::TOKEN_HELP;
 use mooseng_core::env::Net;
@@ -170,7 +169,7 @@ async fn return_to_cluster(
 
 async fn report_replacement(env: &RealEnv, files: &HostFiles, config: &HostConfig) -> Result<(), CliError> {
     let (leader, own) = (&mut host::leader(env, files, config)?, config.number.0);
-    let Some(old) = list_hosts(leader).await?.into_iter().find(|host| host.successor == own) else {
+    let Some(old) = leader.hosts().await?.into_iter().find(|host| host.successor == own) else {
         return Ok(());
     };
     let mut departure = follow(leader, old.number, Some(BRIEF_WAIT)).await?;

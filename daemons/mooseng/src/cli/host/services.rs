@@ -5,7 +5,6 @@ use super::{HostConfig, HostFiles, failure_at};
 use crate::cli::failure::CliError;
 use crate::cli::output::{escaped, print_line};
 use crate::cli::{credential, members_file};
-use mooseng_admin::actions::host::hosts::leader_health;
 use mooseng_admin::context::ClientSettings;
 use mooseng_admin::leader::Leader;
 use mooseng_admin::verdict::CONSOLE_HOSTS;
@@ -150,7 +149,7 @@ pub(in crate::cli) async fn start_servers(
     let (mut leader, end) =
         (leader(env, files, config)?, env.clock().now() + wait.flatten().unwrap_or(WAIT_MAX));
     loop {
-        let missing = leader_health(&mut leader).await.map(|health| find_missing(config, &health));
+        let missing = leader.health().await.map(|health| find_missing(config, &health));
         let Some(why) = missing.unwrap_or_else(|error| Some(error.to_string())) else { return Ok(true) };
         if env.clock().now() >= end {
             return Err(CliError::Other(format!(

@@ -9,13 +9,13 @@ use mooseng_admin::actions::session;
 use mooseng_admin::actions::session::ListedSession;
 use mooseng_admin::context::{Admin, ClientSettings, Surface};
 use mooseng_admin::leader::Leader;
-use mooseng_admin::status;
 use mooseng_admin::status::ClusterStatus;
 use mooseng_admin::survey::{IncompleteFile, Survey};
 use mooseng_admin::verdict::Verdict;
+use mooseng_admin::{call, status};
 use mooseng_console::{Event, EventFilter, Question, Top, TraceFilter};
 use mooseng_machine::RealEnv;
-use mooseng_net::proto::admin::ListSettingsRequest;
+use mooseng_net::proto::admin::{AdminClient, ListSettingsRequest};
 use mooseng_volume::Phase;
 use serde_json::Value;
 use std::time::Duration;
@@ -84,9 +84,8 @@ pub(in crate::cli) fn remove_names(survey: &mut Survey) {
 }
 
 async fn cluster_settings(leader: &mut Leader) -> Result<Value, CliError> {
-    let reply =
-        leader.call(async |admin, deadline| admin.list_settings(&ListSettingsRequest {}, deadline).await);
-    Ok(reply.await?.settings.into_iter().map(|setting| (setting.name, setting.value)).collect())
+    let reply = call!(leader, AdminClient::list_settings, ListSettingsRequest {})?;
+    Ok(reply.settings.into_iter().map(|setting| (setting.name, setting.value)).collect())
 }
 
 async fn sessions(leader: &mut Leader, has_file_names: bool) -> Result<Value, CliError> {

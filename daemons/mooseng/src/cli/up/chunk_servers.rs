@@ -1,7 +1,6 @@
 //! Waits for the chunk servers of a starting cluster. Until they report, files get fewer parts than their class asks
 //! for, and `status` does not know the new ones.
 
-use mooseng_admin::actions::host::chunk_servers::report;
 use mooseng_admin::context::ClientSettings;
 use mooseng_admin::leader::Leader;
 use mooseng_core::env::Address;
@@ -21,9 +20,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) async fn wait(env: &RealEnv, servers: Vec<Address>, mut awaited: Vec<ServerId>) {
     let leader = &mut Leader::new(env, ClientSettings { servers, timeout: CALL_MAX, credential: None });
     let poll = async {
-        let hosts = mooseng_admin::actions::host::hosts::list_hosts(leader).await.unwrap_or_default();
+        let hosts = leader.hosts().await.unwrap_or_default();
         loop {
-            if let Ok(report) = report(leader).await {
+            if let Ok(report) = leader.report().await {
                 awaited.retain(|server| is_awaited(*server, &hosts, &report));
             }
             if awaited.is_empty() {
