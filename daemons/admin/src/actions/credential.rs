@@ -108,9 +108,8 @@ pub struct CredentialRevoke {
 
 pub(crate) async fn revoke(admin: &Admin, options: CredentialRevoke) -> Result<Outcome<Done>> {
     let CredentialRevoke { principal, force, consent } = options;
-    consent
-        .ask(admin.surface, &format!("All servers will refuse {principal}. The name cannot be used again."))
-        .await?;
+    let effect = format!("All servers will refuse {principal}. The name cannot be used again.");
+    consent.ask(admin.surface, &effect).await?;
     let request = RevokeIdentityRequest {
         subject: Some(revoke_identity_request::Subject::Principal(principal.to_string())),
         force,

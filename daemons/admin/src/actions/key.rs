@@ -125,9 +125,8 @@ pub(crate) async fn destroy(admin: &Admin, options: KeyDestroy) -> Result<Outcom
         );
         return Err(AdminError::Other(line));
     } else {
-        consent
-            .ask(admin.surface, &format!("This destroys {subject} for good, unless data still need it."))
-            .await?;
+        let effect = format!("This destroys {subject} for good, unless data still need it.");
+        consent.ask(admin.surface, &effect).await?;
     }
     let versions = Vec::from_iter(chosen.iter().filter_map(|status| KeyVersion::from_raw(status.version)));
     client.destroy(&versions, erase).await?;

@@ -67,9 +67,8 @@ pub(crate) async fn evict(admin: &Admin, options: SessionEvict) -> Result<Outcom
             list(leader, admin.surface).await?.into_iter().find(|status| status.session == session)
     {
         lines(&[status]).iter().try_for_each(|line| admin.surface.say(line))?;
-        consent
-            .ask(admin.surface, "This client loses its locks, and may lose writes that it has not synced.")
-            .await?;
+        let effect = "This client loses its locks, and may lose writes that it has not synced.";
+        consent.ask(admin.surface, effect).await?;
     }
     consent.announce("There is no such session.")?;
     // A new leader does not know of the request.

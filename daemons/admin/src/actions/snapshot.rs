@@ -56,10 +56,8 @@ pub(crate) async fn rm(admin: &Admin, options: SnapshotRm) -> Result<Outcome<Don
     let mut client = client(admin);
     let snapshot = client.find_only(&root_at(&options.path), &options.name).await?;
     let subject = format!("the snapshot {} of {}", path_text(options.name.as_bytes()), options.path);
-    options
-        .consent
-        .ask(admin.surface, &format!("This removes {subject}, taken at {}, for good.", utc(snapshot.time)))
-        .await?;
+    let effect = format!("This removes {subject}, taken at {}, for good.", utc(snapshot.time));
+    options.consent.ask(admin.surface, &effect).await?;
     admin.note_subject(snapshot.root);
     client.remove_found(&snapshot).await?;
     done(format_args!("removed {subject}"))

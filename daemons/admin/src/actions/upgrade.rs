@@ -37,13 +37,8 @@ pub struct UpgradeFinish {
 }
 
 pub(crate) async fn finish(admin: &Admin, options: UpgradeFinish) -> Result<Outcome<Done>> {
-    options
-        .consent
-        .ask(
-            admin.surface,
-            "The servers will write the formats of their build. No older build can run afterwards.",
-        )
-        .await?;
+    let effect = "The servers will write the formats of their build. No older build can run afterwards.";
+    options.consent.ask(admin.surface, effect).await?;
     let reply = call!(admin.leader(), UpgradeClient::finish_upgrade, FinishUpgradeRequest {})?;
     if !reply.refusal.is_empty() {
         return Err(AdminError::Other(format!(

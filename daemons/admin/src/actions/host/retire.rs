@@ -32,17 +32,12 @@ pub struct DiskRm {
 pub(crate) async fn rm(admin: &Admin, options: DiskRm) -> Result<Outcome<Done>> {
     let leader = &mut admin.leader();
     let server = options.disk;
-    if options.force && !options.consent.is_given() {
-        options
-            .consent
-            .ask(admin.surface, &effect_of_force(leader, &admin.survey().await?, server).await?)
-            .await?;
+    let effect = if options.force && !options.consent.is_given() {
+        effect_of_force(leader, &admin.survey().await?, server).await?
     } else {
-        options
-            .consent
-            .ask(admin.surface, &format!("This removes disk {server} FOR GOOD, unless data still need it."))
-            .await?;
-    }
+        format!("This removes disk {server} FOR GOOD, unless data still need it.")
+    };
+    options.consent.ask(admin.surface, &effect).await?;
     let request = RetireChunkServerRequest { server, force: options.force };
     let mut waits = 0;
     while let Err(error) = leader.call_drain(DrainClient::retire_chunk_server, &request).await {

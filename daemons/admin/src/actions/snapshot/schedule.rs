@@ -61,12 +61,8 @@ impl SnapshotSchedule {
             return harmless();
         }
         let snapshots = count(surplus.len() as u64, "scheduled snapshot");
-        self.consent
-            .ask(
-                admin.surface,
-                &format!("This schedule does not keep {snapshots} of {path}, and will remove them."),
-            )
-            .await
+        let effect = format!("This schedule does not keep {snapshots} of {path}, and will remove them.");
+        self.consent.ask(admin.surface, &effect).await
     }
 }
 

@@ -104,13 +104,9 @@ pub(crate) async fn promote(admin: &Admin, options: VolumePromote) -> Result<Out
     let own = &admin.region().await?;
     let (volume, path) = options.subject.find(own).await?;
     if options.force {
-        options
-            .consent
-            .ask_on_terminal(
-                admin.surface,
-                &format!("All regions will follow this state of {path}, without the changes that it lacks."),
-            )
-            .await?;
+        let effect =
+            format!("All regions will follow this state of {path}, without the changes that it lacks.");
+        options.consent.ask_on_terminal(admin.surface, &effect).await?;
     }
     options.consent.announce(&format!("Writes to {path} will run in this region."))?;
     options.subject.order(own, Order::Promote { volume, is_forced: options.force }).await?;
@@ -143,13 +139,8 @@ pub struct VolumeResync {
 pub(crate) async fn resync(admin: &Admin, options: VolumeResync) -> Result<Outcome<Saved>> {
     let own = &admin.region().await?;
     let (volume, path) = options.subject.find(own).await?;
-    options
-        .consent
-        .ask(
-            admin.surface,
-            &format!("Another region's state replaces {path} here. Unsent files go to /lost+found."),
-        )
-        .await?;
+    let effect = format!("Another region's state replaces {path} here. Unsent files go to /lost+found.");
+    options.consent.ask(admin.surface, &effect).await?;
     let source = match &options.from {
         Some(name) => Some(own.find_region(name).await?),
         None => None,
@@ -202,13 +193,8 @@ pub struct VolumeRm {
 pub(crate) async fn rm(admin: &Admin, options: VolumeRm) -> Result<Outcome<Done>> {
     let own = &admin.region().await?;
     let (volume, path) = options.find(own).await?;
-    options
-        .consent
-        .ask(
-            admin.surface,
-            &format!("This DELETES the files of {path} here, also those that no other region has."),
-        )
-        .await?;
+    let effect = format!("This DELETES the files of {path} here, also those that no other region has.");
+    options.consent.ask(admin.surface, &effect).await?;
     own.operator.remove_volume(volume).await.map_err(failed)?;
     done(format_args!("{path} is removed from this region"))
 }

@@ -41,12 +41,8 @@ pub(in crate::cli) fn release(matches: &ArgMatches) -> Result<(), CliError> {
             consent.ask(surface(), &warning_of(backup.time)).await?;
             client.release_at(number).await?;
         } else {
-            consent
-                .ask(
-                    surface(),
-                    &info.as_ref().map_or(WARNING_OF_ALL.to_owned(), |info| warning_of(info.time)),
-                )
-                .await?;
+            let warning = info.as_ref().map_or(WARNING_OF_ALL.to_owned(), |info| warning_of(info.time));
+            consent.ask(surface(), &warning).await?;
             client.release(info.as_ref()).await?;
         }
         print_line("released; a restore may now miss data that files no longer have")
