@@ -3,7 +3,7 @@
 use crate::action::Outcome;
 use crate::context::Admin;
 use crate::error::Result;
-use crate::words::{human_size, liveness_name, or_dash, table};
+use crate::words::{human_size, liveness_name, or_dash, present, table};
 use clap::Args;
 use mooseng_core::label::DiskKind;
 use mooseng_core::placement::host_of;
@@ -13,59 +13,6 @@ use mooseng_net::proto::hosts::HostStatus;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-struct DiskRow<'a> {
-    host: &'a str,
-    /// `None` for a server without a host.
-    name: Option<&'a str>,
-    disk: &'a ChunkServerHealth,
-}
-
-impl<'a> DiskRow<'a> {
-    fn new(hosts: &'a [HostStatus], disk: &'a ChunkServerHealth) -> Self {
-        let listed = hosts.iter().find_map(|host| {
-            let own = host.disks.iter().find(|own| own.server == disk.server)?;
-            Some(Self { host: &host.name, name: Some(&own.name), disk })
-        });
-        listed.unwrap_or(Self { host: host_of(&disk.address), name: None, disk })
-    }
-
-    fn kind(&self) -> Option<&'static str> {
-        DiskKind::from_raw(self.disk.kind).map(DiskKind::name)
-    }
-
-    fn state(&self) -> &'static str {
-        match self.disk.condition.as_ref().map(|condition| condition.state()) {
-            Some(DiskState::Opening) => "opening",
-            Some(DiskState::Stalled) => "stalled",
-            Some(DiskState::Failed) => "failed",
-            _ if self.disk.draining && self.disk.liveness() == ChunkServerLiveness::Alive => "draining",
-            _ => liveness_name(self.disk.liveness()),
-        }
-    }
-
-    fn cells(&self) -> [String; 9] {
-        let disk = self.disk;
-        let detail = match &disk.condition {
-            Some(condition) if condition.state() == DiskState::Opening => {
-                format!(": {} %", condition.opened_percent)
-            }
-            Some(condition) if !condition.fault.is_empty() => format!(": {}", condition.fault),
-            _ => String::new(),
-        };
-        [
-            self.host.to_owned(),
-            disk.server.to_string(),
-            or_dash(self.name),
-            disk.path.clone(),
-            or_dash(self.kind()),
-            or_dash((!disk.labels.is_empty()).then_some(&disk.labels)),
-            human_size(disk.total),
-            human_size(disk.free),
-            format!("{}{detail}", self.state()),
-        ]
-    }
-}
-
 /// List the disks of all hosts, with their space and states
 #[derive(Args)]
 pub struct DiskLs {}
@@ -73,14 +20,12 @@ pub struct DiskLs {}
 pub(crate) async fn ls(admin: &Admin, _: DiskLs) -> Result<Outcome<Disks>> {
     let leader = &mut admin.leader();
     let hosts = leader.hosts().await?;
-    let disks = leader.report().await?.chunk_servers;
-    let mut rows = Vec::from_iter(disks.iter().map(|disk| DiskRow::new(&hosts, disk)));
-    rows.sort_by_key(|row| (row.disk.process, row.disk.server));
+    let mut all = leader.report().await?.chunk_servers;
+    all.sort_by_key(|disk| (disk.process, disk.server));
+    let disks = Vec::from_iter(all.iter().map(|disk| ListedDisk::of(&hosts, disk)));
     let header = ["HOST", "DISK", "NAME", "PATH", "KIND", "LABELS", "SIZE", "FREE", "STATE"];
-    Ok(Outcome::new(
-        Disks { disks: rows.iter().map(ListedDisk::of).collect() },
-        table(header, rows.iter().map(DiskRow::cells)),
-    ))
+    let lines = table(header, disks.iter().map(ListedDisk::cells));
+    Ok(Outcome::new(Disks { disks }, lines))
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -108,24 +53,48 @@ pub struct ListedDisk {
 }
 
 impl ListedDisk {
-    fn of(row: &DiskRow<'_>) -> Self {
-        let disk = row.disk;
+    fn of(hosts: &[HostStatus], disk: &ChunkServerHealth) -> Self {
+        let listed = hosts
+            .iter()
+            .find_map(|host| Some((host, host.disks.iter().find(|own| own.server == disk.server)?)));
+        let state = match disk.condition.as_ref().map(|condition| condition.state()) {
+            Some(DiskState::Opening) => "opening",
+            Some(DiskState::Stalled) => "stalled",
+            Some(DiskState::Failed) => "failed",
+            _ if disk.draining && disk.liveness() == ChunkServerLiveness::Alive => "draining",
+            _ => liveness_name(disk.liveness()),
+        };
         Self {
-            host: row.host.to_owned(),
+            host: listed.map_or(host_of(&disk.address), |(host, _)| host.name.as_str()).to_owned(),
             server: disk.server,
             process: disk.process,
-            name: row.name.map(str::to_owned),
+            name: listed.map(|(_, own)| own.name.clone()),
             path: disk.path.clone(),
-            kind: row.kind(),
+            kind: DiskKind::from_raw(disk.kind).map(DiskKind::name),
             labels: disk.labels.split_terminator(',').map(str::to_owned).collect(),
             total_bytes: disk.total,
             free_bytes: disk.free,
             part_bytes: disk.part_bytes,
             liveness: liveness_name(disk.liveness()),
-            state: row.state(),
+            state,
             fault: crate::disks::fault(disk).map(str::to_owned),
             opened_percent: crate::disks::opened_percent(disk),
             scrub_ended: crate::disks::scrub_ended(disk),
         }
+    }
+
+    fn cells(&self) -> [String; 9] {
+        let detail = self.opened_percent.map(|percent| format!("{percent} %")).or(self.fault.clone());
+        [
+            self.host.clone(),
+            self.server.to_string(),
+            or_dash(self.name.as_ref()),
+            self.path.clone(),
+            or_dash(self.kind),
+            or_dash(present(&self.labels.join(","))),
+            human_size(self.total_bytes),
+            human_size(self.free_bytes),
+            detail.map_or(self.state.to_owned(), |detail| format!("{}: {detail}", self.state)),
+        ]
     }
 }

@@ -5,24 +5,53 @@ use crate::context::Admin;
 use crate::error::Result;
 use crate::words::{liveness_name, or_dash, present, table};
 use clap::Args;
-use mooseng_net::proto::admin::{ChunkServerHealth, HealthReply};
+use mooseng_net::proto::admin::HealthReply;
 use mooseng_net::proto::cluster::ChunkServerLiveness;
 use mooseng_net::proto::hosts::{HostStage, HostStatus};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-struct Row<'a> {
-    host: &'a HostStatus,
-    address: &'a str,
-    /// `None` without a metadata server.
-    role: Option<&'static str>,
-    /// The registered ones, with the names of their disks.
-    chunks: Vec<(&'a str, &'a ChunkServerHealth)>,
-    state: &'static str,
+/// List the hosts, with their servers and states
+#[derive(Args)]
+pub struct HostLs {
+    /// Also list removed hosts
+    #[arg(long)]
+    all: bool,
 }
 
-impl<'a> Row<'a> {
-    fn new(host: &'a HostStatus, health: &'a HealthReply) -> Self {
+pub(crate) async fn ls(admin: &Admin, options: HostLs) -> Result<Outcome<Hosts>> {
+    let leader = &mut admin.leader();
+    let hosts = leader.hosts().await?;
+    let health = leader.health().await?;
+    let listed = hosts.iter().filter(|host| options.all || host.stage() != HostStage::Removed);
+    let hosts = Vec::from_iter(listed.map(|host| ListedHost::of(host, &health)));
+    let header = ["HOST", "NUMBER", "RACK", "ADDRESS", "METADATA", "CHUNK", "STATE"];
+    let lines = table(header, hosts.iter().map(ListedHost::cells));
+    Ok(Outcome::new(Hosts { hosts }, lines))
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct Hosts {
+    hosts: Vec<ListedHost>,
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub struct ListedHost {
+    name: String,
+    number: u64,
+    rack: String,
+    address: String,
+    metadata: Option<&'static str>,
+    metadata_path: Option<String>,
+    chunk_servers: Vec<HostDisk>,
+    #[serde(skip)]
+    process: Option<u64>,
+    state: &'static str,
+    successor: Option<u64>,
+}
+
+impl ListedHost {
+    fn of(host: &HostStatus, health: &HealthReply) -> Self {
         let member = health
             .members
             .iter()
@@ -58,66 +87,7 @@ impl<'a> Row<'a> {
         let address = current
             .and_then(|address| address.rsplit_once(':'))
             .map_or(host.address.as_str(), |(host, _)| host);
-        Self { host, address, role, chunks, state }
-    }
-
-    fn cells(&self) -> [String; 7] {
-        let disks =
-            if self.chunks.len() > 1 { format!(" ({} disks)", self.chunks.len()) } else { String::new() };
-        [
-            self.host.name.clone(),
-            self.host.number.to_string(),
-            self.host.rack.clone(),
-            self.address.to_owned(),
-            or_dash(self.role),
-            or_dash(self.chunks.first().map(|(_, chunk)| format!("{}{disks}", chunk.process))),
-            self.state.to_owned(),
-        ]
-    }
-}
-
-/// List the hosts, with their servers and states
-#[derive(Args)]
-pub struct HostLs {
-    /// Also list removed hosts
-    #[arg(long)]
-    all: bool,
-}
-
-pub(crate) async fn ls(admin: &Admin, options: HostLs) -> Result<Outcome<Hosts>> {
-    let leader = &mut admin.leader();
-    let hosts = leader.hosts().await?;
-    let health = leader.health().await?;
-    let listed = hosts.iter().filter(|host| options.all || host.stage() != HostStage::Removed);
-    let rows = Vec::from_iter(listed.map(|host| Row::new(host, &health)));
-    let header = ["HOST", "NUMBER", "RACK", "ADDRESS", "METADATA", "CHUNK", "STATE"];
-    Ok(Outcome::new(
-        Hosts { hosts: rows.iter().map(ListedHost::of).collect() },
-        table(header, rows.iter().map(Row::cells)),
-    ))
-}
-
-#[derive(Clone, Serialize, ToSchema)]
-pub struct Hosts {
-    hosts: Vec<ListedHost>,
-}
-
-#[derive(Clone, Serialize, ToSchema)]
-pub struct ListedHost {
-    name: String,
-    number: u64,
-    rack: String,
-    address: String,
-    metadata: Option<&'static str>,
-    metadata_path: Option<String>,
-    chunk_servers: Vec<HostDisk>,
-    state: &'static str,
-    successor: Option<u64>,
-}
-
-impl ListedHost {
-    fn of(row: &Row<'_>) -> Self {
-        let chunks = row.chunks.iter().map(|(disk, chunk)| HostDisk {
+        let chunk_servers = chunks.iter().map(|(disk, chunk)| HostDisk {
             server: chunk.server,
             disk: disk.to_string(),
             path: chunk.path.clone(),
@@ -126,16 +96,31 @@ impl ListedHost {
             draining: chunk.draining,
         });
         Self {
-            name: row.host.name.clone(),
-            number: row.host.number,
-            rack: row.host.rack.clone(),
-            address: row.address.to_owned(),
-            metadata: row.role,
-            metadata_path: present(&row.host.metadata_path),
-            chunk_servers: chunks.collect(),
-            state: row.state,
-            successor: Some(row.host.successor).filter(|number| *number != 0),
+            name: host.name.clone(),
+            number: host.number,
+            rack: host.rack.clone(),
+            address: address.to_owned(),
+            metadata: role,
+            metadata_path: present(&host.metadata_path),
+            chunk_servers: chunk_servers.collect(),
+            process: chunks.first().map(|(_, chunk)| chunk.process),
+            state,
+            successor: Some(host.successor).filter(|number| *number != 0),
         }
+    }
+
+    fn cells(&self) -> [String; 7] {
+        let count = self.chunk_servers.len();
+        let disks = if count > 1 { format!(" ({count} disks)") } else { String::new() };
+        [
+            self.name.clone(),
+            self.number.to_string(),
+            self.rack.clone(),
+            self.address.clone(),
+            or_dash(self.metadata),
+            or_dash(self.process.map(|process| format!("{process}{disks}"))),
+            self.state.to_owned(),
+        ]
     }
 }
 
