@@ -2,7 +2,6 @@
 
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
-use crate::leader::Leader;
 use crate::path::NsPath;
 use mooseng_client::Session;
 use mooseng_core::class::{Classes, FileClass};
@@ -89,10 +88,6 @@ impl Namespace {
 
     pub async fn class_name(&self, class: FileClass) -> Result<String> {
         Ok(if class.plain().is_some() { class.to_string() } else { self.classes().await?.name_of(class) })
-    }
-
-    pub fn leader(&self) -> Leader {
-        self.admin.leader()
     }
 
     /// Resolves a path to its parent directory and last component.

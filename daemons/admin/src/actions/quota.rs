@@ -210,7 +210,9 @@ impl Subject {
     async fn set(&self, namespace: &Namespace, limits: QuotaLimits) -> Result<()> {
         let (directory, path) = match self {
             Self::Directory(directory, path) => (*directory, path),
-            Self::Owner(owner) => return Ok(owners::set(namespace.leader().route(), *owner, limits).await?),
+            Self::Owner(owner) => {
+                return Ok(owners::set(namespace.admin.leader().route(), *owner, limits).await?);
+            }
         };
         namespace.admin.note_subject(directory);
         namespace.change(path, Op::SetQuota { directory, limits }).await.map_err(|error| match error {
@@ -247,7 +249,7 @@ async fn list_owners(
 
 /// All quotas, sorted by path. Skips directories that are removed meanwhile.
 async fn list(namespace: &Namespace) -> Result<Vec<Report>> {
-    let (mut leader, mut names, mut reports) = (namespace.leader(), BTreeMap::new(), Vec::new());
+    let (mut leader, mut names, mut reports) = (namespace.admin.leader(), BTreeMap::new(), Vec::new());
     let mut request = ListQuotasRequest::default();
     loop {
         let page = call!(leader, AdminClient::list_quotas, request)?;

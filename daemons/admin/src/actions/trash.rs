@@ -8,9 +8,9 @@ use crate::context::Admin;
 use crate::error::{AdminError, Result};
 use crate::namespace::{Namespace, refused, unexpected_reply};
 use crate::path::NsPath;
-use crate::trash::{TrashTask, TrashWalk};
+use crate::trash::{TrashTask, walk};
 use crate::value::FromText;
-use crate::words::{count, escaped};
+use crate::words::count;
 use clap::Args;
 use mooseng_core::history::Retention;
 use mooseng_core::id::InodeId;
@@ -18,9 +18,6 @@ use mooseng_core::namespace::{Answer, Op, Query, Refusal};
 use serde::Serialize;
 use std::time::Duration;
 use utoipa::ToSchema;
-
-/// The time between two lines of progress.
-const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Show how long a directory keeps removed files
 #[derive(Args)]
@@ -156,35 +153,6 @@ async fn purge_name(namespace: &Namespace, path: &NsPath) -> Result<u64> {
             namespace.session.purge_name(directory, name).await?.map_err(|refusal| refused(path, refusal))?;
     }
     Ok(names)
-}
-
-/// Returns the number of purged names. Only a refusal of the top directory ends it early.
-pub async fn walk(namespace: &Namespace, top: &NsPath, directory: InodeId, task: TrashTask) -> Result<u64> {
-    let now = || namespace.admin.env.clock().now();
-    let mut walk = TrashWalk::new(&namespace.session, directory, task);
-    let mut printed = now();
-    let mut skipped = 0;
-    while !walk.is_done() {
-        for (below, refusal) in walk.step().await? {
-            let error = refused(&NsPath::new([top.names(), &below].concat()), refusal);
-            if below.is_empty() {
-                return Err(error);
-            }
-            namespace.admin.surface.warn(escaped(&error.to_string()));
-            skipped += 1;
-        }
-        if now() >= printed + INTERVAL && !walk.is_done() {
-            printed = now();
-            namespace.admin.surface.warn(format_args!("directories done: {}", walk.directories));
-        }
-    }
-    if skipped > 0 {
-        let paths = count(skipped, "path");
-        return Err(AdminError::Other(format!(
-            "trash: skipped {paths}, for the reasons above; all others are done"
-        )));
-    }
-    Ok(walk.purged_names)
 }
 
 #[cfg(test)]

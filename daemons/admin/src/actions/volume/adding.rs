@@ -101,7 +101,7 @@ pub async fn join_in(own: &RegionSession, options: &VolumeJoin) -> Result<Outcom
 
 /// Held data may take a tenth of the disks. Servers that share a disk count once; a disk of 0 is unknown.
 async fn default_limits(own: &RegionSession, cache_bytes_max: Option<u64>) -> Result<LocalLimits> {
-    let servers = own.namespace.leader().report().await?.chunk_servers;
+    let servers = own.namespace.admin.leader().report().await?.chunk_servers;
     let disks =
         servers.iter().map(|chunk| ((chunk.disk, (chunk.disk == 0).then_some(chunk.server)), chunk.total));
     let total = BTreeMap::from_iter(disks).into_values().fold(0, u64::saturating_add);
@@ -110,19 +110,16 @@ async fn default_limits(own: &RegionSession, cache_bytes_max: Option<u64>) -> Re
 
 /// The metadata budget of the server that answers.
 async fn memory_budget(own: &RegionSession) -> Result<u64> {
-    let status = call!(own.namespace.leader().route(), ClusterClient::status, StatusRequest {})?;
+    let status = call!(own.namespace.admin.leader().route(), ClusterClient::status, StatusRequest {})?;
     Ok(status.memory.map(|memory| memory.budget).filter(|budget| *budget > 0).unwrap_or(u64::MAX))
 }
 
-fn mover(own: &RegionSession) -> Mover {
-    Mover::new(&own.namespace.admin)
-}
-
 async fn choose_group(own: &RegionSession, requested: Option<u64>) -> Result<u64> {
+    let mut mover = Mover::new(&own.namespace.admin);
     if let Some(group) = requested {
-        return mover(own).check_group("raft-group", group).await.map(|()| group);
+        return mover.check_group("raft-group", group).await.map(|()| group);
     }
-    let groups = mover(own).balance(None).await?.groups;
+    let groups = mover.balance(None).await?.groups;
     Ok(groups
         .iter()
         .min_by_key(|size| (size.load, size.memory_bytes))
@@ -133,7 +130,8 @@ async fn move_slot(own: &RegionSession, volume: VolumeId, group: u64) -> Result<
     if own.namespace.session.slot_map().slots.owner(volume.slot()).0 == group {
         return Ok(());
     }
-    let problem = match mover(own).move_all(BTreeSet::from([u32::from(volume.slot().get())]), group).await {
+    let slots = BTreeSet::from([u32::from(volume.slot().get())]);
+    let problem = match Mover::new(&own.namespace.admin).move_all(slots, group).await {
         Ok(moved) => moved.staying.into_values().next(),
         Err(error) => Some(error.to_string()),
     };
