@@ -13,9 +13,9 @@ use mooseng_net::proto::cluster::{ClusterClient, StatusRequest};
 use mooseng_net::proto::metalogger::{ListMetaloggersRequest, MetaloggersClient};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code, Method, decode_request};
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
-use tonic::codegen::{BoxFuture, Bytes, Service};
+use tonic::codegen::{BoxFuture, Bytes};
+use tonic::server::UnaryService;
 
 /// Max duration of a call. The caller may set a shorter timeout.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -100,14 +100,9 @@ pub(super) struct GrpcCall {
     pub(super) method: Option<&'static Method>,
 }
 
-impl Service<tonic::Request<Bytes>> for GrpcCall {
-    type Response = tonic::Response<Bytes>;
-    type Error = tonic::Status;
+impl UnaryService<Bytes> for GrpcCall {
+    type Response = Bytes;
     type Future = BoxFuture<tonic::Response<Bytes>, tonic::Status>;
-
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), tonic::Status>> {
-        Poll::Ready(Ok(()))
-    }
 
     fn call(&mut self, request: tonic::Request<Bytes>) -> Self::Future {
         let (proxy, method) = (self.proxy.clone(), self.method);
