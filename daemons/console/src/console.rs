@@ -15,7 +15,7 @@ use crate::views::Snapshot;
 use mooseng_api::http::{Https, Limits, serve_router};
 use mooseng_core::env::{Address, Listener, Net};
 use mooseng_core::identity::{Credential, IdentityError};
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_machine::RealEnv;
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::proto::telemetry::{ConsoleAddress, TelemetryHandler};
@@ -61,10 +61,6 @@ pub struct Console {
     pub(crate) ticks: watch::Sender<()>,
 }
 
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
-}
-
 impl Console {
     pub fn new(env: RealEnv, config: ConsoleConfig, store: Store) -> Arc<Self> {
         Arc::new(Self {
@@ -86,7 +82,7 @@ impl Console {
     /// Replaces the console's credential, and ends the sign-ins whose CA is no longer trusted.
     pub fn adopt(&self, credential: &Credential) -> Result<(), IdentityError> {
         self.env.net().adopt(credential)?;
-        lock(&self.sign_ins).trust_only(&credential.authorities);
+        self.sign_ins.lock().trust_only(&credential.authorities);
         Ok(())
     }
 
@@ -141,7 +137,7 @@ impl Console {
 
     /// Readers see the message, so it must name no file.
     pub(crate) fn note(&self, source: &str, level: &str, kind: &str, message: &str) {
-        lock(&self.processes).note(Event {
+        self.processes.lock().note(Event {
             time_ms: self.now_ms(),
             source: source.to_owned(),
             level: level.to_owned(),
@@ -155,7 +151,7 @@ impl Console {
     pub(crate) fn last_snapshot(&self) -> Arc<Snapshot> {
         self.cluster.want();
         let view = self.cluster.last();
-        let mut snapshot = lock(&self.snapshot);
+        let mut snapshot = self.snapshot.lock();
         snapshot.take_if(|snapshot| snapshot.surveyed_ms != view.time_ms);
         snapshot.get_or_insert_with(|| Arc::new(Snapshot::of(self, &view))).clone()
     }

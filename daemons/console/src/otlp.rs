@@ -16,7 +16,6 @@ use opentelemetry_proto::tonic::trace::v1::span::{Link, SpanKind};
 use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span};
 use prost::Message;
 use std::error::Error;
-use std::str::FromStr;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::Receiver;
@@ -32,13 +31,13 @@ pub struct Collector {
     path: String,
 }
 
-impl FromStr for Collector {
-    type Err = &'static str;
+impl FromText for Collector {
+    const FORM: &'static str = "a URL like http://localhost:4318";
 
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
+    fn from_text(text: &str) -> Result<Self, String> {
         let uri: Uri = text.parse().map_err(|_| "is not a URL")?;
         let (Some("http"), Some(host)) = (uri.scheme_str(), uri.host()) else {
-            return Err("does not begin with http://");
+            return Err("does not begin with http://".to_owned());
         };
         let path = if uri.path() == "/" { "/v1/traces" } else { uri.path() };
         Ok(Self { address: format!("{host}:{}", uri.port_u16().unwrap_or(80)), path: path.to_owned() })
@@ -135,13 +134,5 @@ fn spans_of(trace: &Trace, rng: &mut impl Rng) -> ResourceSpans {
         resource: Some(Resource { attributes, ..Resource::default() }),
         scope_spans: vec![ScopeSpans { spans, ..ScopeSpans::default() }],
         ..ResourceSpans::default()
-    }
-}
-
-impl FromText for Collector {
-    const FORM: &'static str = "a URL like http://localhost:4318";
-
-    fn from_text(text: &str) -> Result<Self, String> {
-        text.parse().map_err(str::to_owned)
     }
 }

@@ -1,6 +1,6 @@
 //! Ends a sample each second, and passes it to the store and the OTLP collector. Neither can delay the next one.
 
-use crate::console::{Console, lock};
+use crate::console::Console;
 use crate::error::Result;
 use crate::otlp;
 use crate::processes::Batch;
@@ -32,12 +32,12 @@ pub(crate) async fn run(console: Arc<Console>) {
         let now = console.env.clock().now();
         let seconds = now.since(last).as_secs_f64().min(TICK_SECONDS_MAX);
         last = now;
-        let batch = lock(&console.processes).tick(console.now(), seconds);
+        let batch = console.processes.lock().tick(console.now(), seconds);
         if console.config.collector.is_some() {
             let _ = traces.try_send(batch.traces.clone());
         }
         let _ = batches.try_send(batch);
-        *lock(&console.snapshot) = None;
+        *console.snapshot.lock() = None;
         console.ticks.send_replace(());
     }
 }
@@ -46,12 +46,12 @@ async fn write_all(console: Arc<Console>, mut batches: Receiver<Batch>) {
     let mut minute = 0;
     while let Some(batch) = batches.recv().await {
         while let Err(error) = write(&console, &batch, &mut minute).await {
-            if lock(&console.store_error).replace(error.to_string()).is_none() {
+            if console.store_error.lock().replace(error.to_string()).is_none() {
                 console.env.log(LogLevel::Warning, error);
             }
             sleep(RETRY_PAUSE).await;
         }
-        if lock(&console.store_error).take().is_some() {
+        if console.store_error.lock().take().is_some() {
             console.env.log(LogLevel::Info, "history: is written again");
         }
     }

@@ -1,7 +1,7 @@
 //! The console's RPC service. It receives reports, and answers the command line, which shows a certificate and so
 //! needs neither a sign-in nor a quorum.
 
-use crate::console::{Console, lock};
+use crate::console::Console;
 use crate::error::Result;
 use crate::forecast::CapacityPlan;
 use crate::records::{EventFilter, TraceFilter};
@@ -93,7 +93,7 @@ impl TelemetryService {
 
 impl Telemetry for TelemetryService {
     async fn report(&self, call: Call, report: TelemetryReport) -> Result<TelemetryReply, Status> {
-        lock(&self.0.processes).receive(&call.claims()?.principal, &report, self.0.now_ms());
+        self.0.processes.lock().receive(&call.claims()?.principal, &report, self.0.now_ms());
         Ok(TelemetryReply {})
     }
 

@@ -1,6 +1,6 @@
 //! The users who are signed in. Each has a certificate of their own, so the servers decide what they may do.
 
-use crate::console::{Console, TIMEOUT, lock};
+use crate::console::{Console, TIMEOUT};
 use crate::error::{ConsoleError, Result};
 use crate::records::ACTION;
 use mooseng_admin::context::{Admin, ClientSettings, Surface};
@@ -78,7 +78,7 @@ pub(crate) async fn redeem(console: &Console, token: &str) -> Result<String> {
     console.note(&claims.principal.to_string(), "info", ACTION, "signed in");
     let bearer = TokenSecret(random_bytes(&mut console.env.secrets("bearer token")));
     let viewers = Arc::new(Semaphore::new(VIEWERS_PER_SIGN_IN_MAX));
-    lock(&console.sign_ins).insert(bearer.hash(), SignIn { env, claims, viewers, issuer });
+    console.sign_ins.lock().insert(bearer.hash(), SignIn { env, claims, viewers, issuer });
     Ok(to_hex(&bearer.0))
 }
 
@@ -98,7 +98,7 @@ impl User {
     }
 
     fn find(console: &Console, hash: &TokenHash) -> Result<SignIn> {
-        match lock(&console.sign_ins).0.get(hash) {
+        match console.sign_ins.lock().0.get(hash) {
             Some(sign_in) if console.admission.revoked.contains(&sign_in.claims) => {
                 Err(ConsoleError::SignedOut("the credential of this sign-in was revoked"))
             }
@@ -112,7 +112,7 @@ impl User {
     }
 
     pub(crate) fn sign_out(&self) {
-        lock(&self.console.sign_ins).0.remove(&self.hash);
+        self.console.sign_ins.lock().0.remove(&self.hash);
     }
 
     pub(crate) fn role(&self) -> Role {

@@ -6,7 +6,7 @@ pub(crate) mod sessions;
 pub(crate) mod slices;
 
 use crate::cluster::ClusterView;
-use crate::console::{Console, lock};
+use crate::console::Console;
 use crate::forecast::Space;
 use crate::usage::Load;
 use mooseng_admin::regions::Federation;
@@ -70,10 +70,10 @@ impl Snapshot {
                 .report()
                 .filter(|report| rebalance::is_running(report))
                 .and_then(rebalance::describe),
-            store_error: lock(&console.store_error).clone(),
+            store_error: console.store_error.lock().clone(),
         };
-        let processes = lock(&console.processes).list();
-        let load = lock(&console.processes).load_of_mounts();
+        let processes = console.processes.lock().list();
+        let load = console.processes.lock().load_of_mounts();
         Self {
             time_ms: console.now_ms(),
             surveyed_ms: view.time_ms,

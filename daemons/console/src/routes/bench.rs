@@ -1,7 +1,6 @@
 //! The results of `mooseng bench`, and runs in the configured directory. Targets are paths, so readers see none of it.
 
 use super::{Routes, done};
-use crate::console::lock;
 use crate::error::{ConsoleError, Result};
 use crate::sign_in::User;
 use axum::Json;
@@ -38,7 +37,7 @@ pub(crate) struct Benchmarks {
 
 impl Benchmarks {
     pub(crate) async fn stop(&self) {
-        lock(&self.stop).request();
+        self.stop.lock().request();
         let _ = tokio::time::timeout(STOP_MAX, self.running.lock()).await;
     }
 }
@@ -110,7 +109,7 @@ async fn start(user: User, Json(new): Json<NewRun>) -> Result<Json<i64>> {
     let running = user.console.benchmarks.running.clone().try_lock_owned();
     let running = running.map_err(|_| invalid("a benchmark is running; wait for it, or stop it"))?;
     let stop = Stop::default();
-    *lock(&user.console.benchmarks.stop) = stop.clone();
+    *user.console.benchmarks.stop.lock() = stop.clone();
     let request = Request {
         benchmarks: new.benchmarks,
         targets: vec![directory],

@@ -1,7 +1,6 @@
 //! The present state of the cluster, on request and live.
 
 use super::Routes;
-use crate::console::lock;
 use crate::error::{ConsoleError, Result};
 use crate::service::{self, Top};
 use crate::sign_in::User;
@@ -50,7 +49,7 @@ async fn groups(user: User) -> Json<Vec<Group>> {
 /// The requests per second of each of the 4,096 slots.
 #[utoipa::path(get, path = "/slots", responses((status = 200, body = Vec<f32>)))]
 async fn slots(user: User) -> Json<Vec<f32>> {
-    Json(lock(&user.console.processes).slot_loads())
+    Json(user.console.processes.lock().slot_loads())
 }
 
 /// The slices, by storage class and by the losses that they can bear.

@@ -11,7 +11,7 @@ use mooseng_machine::stderr;
 use rustix::io::Errno;
 use serde::Serialize;
 
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -107,7 +107,7 @@ impl TreeWalk {
     }
 
     fn next_file(&self) -> Option<PathBuf> {
-        let mut pending = lock(&self.pending);
+        let mut pending = self.pending.lock();
         loop {
             let path = pending.pop()?;
             match self.visit(&path, &mut pending) {
@@ -135,15 +135,15 @@ impl TreeWalk {
             let step = cache_step(path, self.action, offset)?;
             if self.action == CacheAction::Warm && step.cached_bytes < step.bytes {
                 // The cache takes no data, so the rest would be fetched in vain.
-                lock(&self.pending).clear();
+                self.pending.lock().clear();
                 break;
             }
-            let mut totals = lock(&self.totals);
+            let mut totals = self.totals.lock();
             totals.bytes = totals.bytes.saturating_add(step.bytes);
             totals.cached_bytes = totals.cached_bytes.saturating_add(step.cached_bytes);
             next = step.next;
         }
-        lock(&self.totals).files += 1;
+        self.totals.lock().files += 1;
         Ok(())
     }
 
@@ -151,13 +151,9 @@ impl TreeWalk {
         let is_removed = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::StaleNetworkFileHandle);
         if !is_removed {
             stderr::log(describe(path, error));
-            lock(&self.totals).failures += 1;
+            self.totals.lock().failures += 1;
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 fn describe(path: &Path, error: &io::Error) -> String {
