@@ -40,7 +40,7 @@ fn remedy(state: BucketState) -> Option<&'static str> {
 
 /// `None` if the cluster neither has a bucket nor needs one.
 pub fn judge(report: &LeaderReport) -> Option<Topic> {
-    let mut topic = Topic { name: "buckets", facts: Vec::new(), reasons: Vec::new() };
+    let mut topic = Topic::new("buckets");
     for bucket in shown(report) {
         judge_bucket(&mut topic, bucket);
     }
@@ -48,12 +48,11 @@ pub fn judge(report: &LeaderReport) -> Option<Topic> {
         if let Some(label) = class.stages.iter().find(|stage| stage.is_bucket()).and_then(|stage| stage.pool)
             && !shown(report).any(|bucket| bucket.label == label.as_str())
         {
-            let text = format!(
+            topic.warn(format!(
                 "no chunk server serves the bucket {label} of class {}; run `mooseng disk bucket add`, or define the \
                  class without it",
                 class.name
-            );
-            topic.reasons.push((Level::Warning, text));
+            ));
         }
     }
     if topic.facts.is_empty() {
@@ -76,30 +75,26 @@ fn judge_bucket(topic: &mut Topic, bucket: &BucketHealth) {
                 "; start a chunk server that has its secret, or run `mooseng disk bucket add` on a host",
             );
         }
-        topic.reasons.push((Level::Error, text));
+        topic.error(text);
     }
     if bucket.damaged > 0 {
-        let text = format!(
+        topic.error(format!(
             "the bucket {name} has lost or damaged {}; restore them there, or the files that `mooseng file find \
              --unreadable` lists",
             count(bucket.damaged, "object")
-        );
-        topic.reasons.push((Level::Error, text));
+        ));
     }
     if bucket.servers.iter().filter_map(|server| server.access.as_ref()).any(|access| access.expires) {
-        let text = format!(
+        topic.warn(format!(
             "a lifecycle rule deletes or archives the objects of the bucket {name}; remove that rule"
-        );
-        topic.reasons.push((Level::Warning, text));
+        ));
     }
     let mut servers = Vec::from_iter(&bucket.servers);
     servers.sort_by_key(|server| server.state());
     for alike in servers.chunk_by(|one, other| one.state() == other.state()) {
         let Some((access, remedy)) = alike[0].access.as_ref().zip(remedy(alike[0].state())) else { continue };
         let who = numbered("chunk server", &Vec::from_iter(alike.iter().map(|server| server.server)));
-        topic
-            .reasons
-            .push((Level::Warning, format!("the bucket {name} on {who}: {}; {remedy}", access.describe())));
+        topic.warn(format!("the bucket {name} on {who}: {}; {remedy}", access.describe()));
     }
 }
 

@@ -5,6 +5,7 @@ use mooseng_core::label::{DiskKind, Labels};
 use mooseng_core::time::WallTime;
 use mooseng_net::proto::admin::ChunkServerHealth;
 use mooseng_net::proto::cluster::DiskState;
+use mooseng_net::proto::hosts::HostStatus;
 
 pub fn kind_of(disk: &ChunkServerHealth) -> DiskKind {
     DiskKind::from_raw(disk.kind).unwrap_or_default()
@@ -52,4 +53,8 @@ pub fn unscrubbed_since_seconds(disk: &ChunkServerHealth) -> Option<u64> {
 pub fn scrub_ended(disk: &ChunkServerHealth) -> Option<String> {
     scrub_ended_seconds(disk)
         .map(|seconds| utc(WallTime(seconds.cast_signed().saturating_mul(1_000_000_000))))
+}
+
+pub(crate) fn has_disk(host: &HostStatus, server: u64) -> bool {
+    host.disks.iter().any(|disk| disk.server == server)
 }

@@ -48,9 +48,8 @@ pub struct GroupSummary {
     /// The addresses of its replicas.
     pub servers: Vec<String>,
     /// The server of each replica that answers, and whether it votes.
-    #[serde(rename = "runs_on", serialize_with = "serialize_replicas")]
-    #[schema(value_type = Vec<RunningReplica>)]
-    pub running: Vec<(u64, bool)>,
+    #[serde(rename = "runs_on")]
+    pub running: Vec<RunningReplica>,
     #[serde(rename = "pinned")]
     pub is_pinned: bool,
     /// It is being removed.
@@ -64,8 +63,8 @@ pub struct GroupSummary {
 
 /// All groups, according to the server that knows the most of the root group. Empty if no server answers.
 pub fn summaries(survey: &Survey) -> Vec<GroupSummary> {
-    let replies = survey.servers.iter().filter_map(|server| server.status.as_ref().ok());
-    let Some(newest) = replies.max_by_key(|reply| reply.groups.first().map(|root| root.applied)) else {
+    let Some(newest) = survey.statuses().max_by_key(|reply| reply.groups.first().map(|root| root.applied))
+    else {
         return Vec::new();
     };
     newest.cluster_groups.iter().map(|group| GroupSummary::of(survey, group.clone())).collect()
@@ -73,15 +72,12 @@ pub fn summaries(survey: &Survey) -> Vec<GroupSummary> {
 
 /// In how many groups other than the root a server says that it votes.
 pub fn votes_of(survey: &Survey, server: u64) -> usize {
-    let reply =
-        survey.servers.iter().filter_map(|one| one.status.as_ref().ok()).find(|reply| reply.server == server);
-    reply.map_or(0, |reply| {
-        reply
-            .groups
-            .iter()
-            .filter(|own| own.voters.contains(&own.replica) && own.group != GroupId::ROOT.0)
-            .count()
-    })
+    let Some(reply) = survey.statuses().find(|reply| reply.server == server) else { return 0 };
+    reply
+        .groups
+        .iter()
+        .filter(|own| own.voters.contains(&own.replica) && own.group != GroupId::ROOT.0)
+        .count()
 }
 
 /// All groups of a server share its journal, but only those that write notice.
@@ -91,8 +87,8 @@ pub fn is_journal_full(status: &StatusReply) -> bool {
 
 /// The replicas of a group that serve, each with its server's reply. A server may have replied at two addresses.
 fn serving(survey: &Survey, group: u64) -> Vec<(&StatusReply, &GroupStatus)> {
-    let replies = survey.servers.iter().filter_map(|server| server.status.as_ref().ok());
-    let replicas = replies.flat_map(|reply| reply.groups.iter().map(move |replica| (reply, replica)));
+    let replicas =
+        survey.statuses().flat_map(|reply| reply.groups.iter().map(move |replica| (reply, replica)));
     let mut replicas: Vec<_> = replicas
         .filter(|(_, replica)| replica.group == group && replica.state() == ReplicaState::Serving)
         .collect();
@@ -146,13 +142,20 @@ impl GroupSummary {
             servers,
             running: replicas
                 .iter()
-                .map(|(reply, own)| (reply.server, voters.contains(&own.replica)))
+                .map(|(reply, own)| RunningReplica {
+                    server: reply.server,
+                    voter: voters.contains(&own.replica),
+                })
                 .collect(),
             is_pinned: pinned,
             is_leaving: leaving,
             memory_bytes,
             is_quiescent: leader.is_some_and(|(_, leader)| leader.quiescent),
         }
+    }
+
+    pub fn has_voter(&self, server: u64) -> bool {
+        self.running.iter().any(|replica| replica.server == server && replica.voter)
     }
 
     pub(crate) fn quorum(&self) -> usize {
@@ -162,13 +165,6 @@ impl GroupSummary {
 
 #[derive(Clone, Serialize, ToSchema)]
 pub struct RunningReplica {
-    server: u64,
-    voter: bool,
-}
-
-fn serialize_replicas<S: serde::Serializer>(
-    running: &[(u64, bool)],
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    serializer.collect_seq(running.iter().map(|&(server, voter)| RunningReplica { server, voter }))
+    pub(crate) server: u64,
+    pub(crate) voter: bool,
 }

@@ -20,7 +20,6 @@ pub mod leader;
 pub mod local;
 pub mod metaloggers;
 pub mod namespace;
-pub mod owners;
 mod part_counts;
 pub mod path;
 pub mod paths;

@@ -1,6 +1,7 @@
 //! The disks with each label, by the leader's report. Pure.
 
-use mooseng_core::label::{DiskKind, Label};
+use crate::disks::{kind_of, labels_of};
+use mooseng_core::label::Label;
 use mooseng_core::placement::FREE_BYTES_MIN;
 use mooseng_net::proto::admin::LeaderReport;
 use mooseng_net::proto::cluster::ChunkServerLiveness;
@@ -27,9 +28,7 @@ pub fn pools(report: &LeaderReport) -> BTreeMap<Option<Label>, Pool> {
         let is_unknown = disk.liveness() == ChunkServerLiveness::Unspecified;
         let is_working = !disk.draining && (is_unknown || disk.liveness() == ChunkServerLiveness::Alive);
         let file_system = (disk.disk, (disk.disk == 0).then_some(disk.server));
-        for label in
-            DiskKind::from_raw(disk.kind).unwrap_or_default().pools(disk.labels.parse().unwrap_or_default())
-        {
+        for label in kind_of(disk).pools(labels_of(disk)) {
             let pool = pools.entry(label).or_default();
             pool.working += u64::from(is_working);
             pool.writable += u64::from(is_working && (is_unknown || disk.free >= FREE_BYTES_MIN));

@@ -53,14 +53,13 @@ pub struct ClusterStatus {
 impl ClusterStatus {
     pub fn of(survey: &Survey, verdict: &Verdict) -> Self {
         let report = survey.report();
-        let chunks = report.into_iter().flat_map(|report| &report.chunk_servers);
         let totals = report.and_then(history::totals);
         Self {
             health: verdict.level().word(),
             reasons: reasons(verdict),
             servers: survey.servers.iter().map(MetadataServer::of).collect(),
             groups: summaries(survey),
-            chunk_servers: chunks.map(|chunk| ChunkServer::of(survey, chunk)).collect(),
+            chunk_servers: survey.disks().map(|chunk| ChunkServer::of(survey, chunk)).collect(),
             buckets: report.map(buckets::list),
             tolerance: Tolerances::of(survey),
             slices: report.and_then(SliceTotals::of),

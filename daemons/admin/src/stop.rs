@@ -2,6 +2,7 @@
 //!
 //! Servers in maintenance count as stopped, because they may stop at any time.
 
+use crate::disks::has_disk;
 use crate::groups::summaries;
 use crate::survey::Survey;
 use crate::tolerance::class_names;
@@ -18,10 +19,6 @@ pub struct Stop {
     pub metadata_servers: Vec<u64>,
 }
 
-fn chunks(survey: &Survey) -> impl Iterator<Item = &ChunkServerHealth> {
-    survey.report().into_iter().flat_map(|report| &report.chunk_servers)
-}
-
 /// The leader takes seconds to notice that a server has stopped.
 fn is_absent(survey: &Survey, chunk: &ChunkServerHealth) -> bool {
     chunk.maintenance_ms_left.is_some() || matches!(survey.chunks.get(&chunk.server), Some(Err(_)))
@@ -30,9 +27,7 @@ fn is_absent(survey: &Survey, chunk: &ChunkServerHealth) -> bool {
 /// The hosts whose chunk servers are all in maintenance.
 fn maintained_hosts(survey: &Survey) -> impl Iterator<Item = u64> {
     survey.all_hosts().filter_map(|host| {
-        let own = Vec::from_iter(
-            chunks(survey).filter(|chunk| host.disks.iter().any(|disk| disk.server == chunk.server)),
-        );
+        let own = Vec::from_iter(survey.disks().filter(|chunk| has_disk(host, chunk.server)));
         (!own.is_empty() && own.iter().all(|chunk| chunk.maintenance_ms_left.is_some()))
             .then_some(host.number)
     })
@@ -57,7 +52,7 @@ impl Stop {
     }
 
     fn others<'a>(&self, survey: &'a Survey) -> impl Iterator<Item = &'a ChunkServerHealth> {
-        chunks(survey).filter(|chunk| !self.chunk_servers.contains(&chunk.server))
+        survey.disks().filter(|chunk| !self.chunk_servers.contains(&chunk.server))
     }
 
     /// The other chunk servers that are down or in maintenance.
@@ -101,8 +96,7 @@ impl Stop {
     fn groups_without_quorum(&self, survey: &Survey) -> Vec<u64> {
         let down = BTreeSet::from_iter(maintained_hosts(survey).chain(self.metadata_servers.iter().copied()));
         let harmed = summaries(survey).into_iter().filter(|group| {
-            let loses_a_voter =
-                self.metadata_servers.iter().any(|server| group.running.contains(&(*server, true)));
+            let loses_a_voter = self.metadata_servers.iter().any(|server| group.has_voter(*server));
             loses_a_voter
                 && group.following.iter().filter(|server| !down.contains(server)).count() < group.quorum()
         });

@@ -2,6 +2,7 @@
 //! names the chunk servers.
 
 use crate::disk_replies::DiskReplies;
+use crate::disks::has_disk;
 use crate::part_counts::PartCounts;
 use crate::regions::Regions;
 use futures::future::join_all;
@@ -234,14 +235,19 @@ impl Survey {
         Surveyor { is_thorough: true, ..Surveyor::light(env, timeout) }.survey(servers).await
     }
 
+    /// The replies of the metadata servers that have answered.
+    pub fn statuses(&self) -> impl Iterator<Item = &StatusReply> {
+        self.servers.iter().flat_map(|replies| &replies.status)
+    }
+
+    /// The disks in the leader's report.
+    pub(crate) fn disks(&self) -> impl Iterator<Item = &ChunkServerHealth> {
+        self.report().into_iter().flat_map(|report| &report.chunk_servers)
+    }
+
     /// The latest generation of any metadata server.
     pub(crate) fn generation(&self) -> u64 {
-        self.servers
-            .iter()
-            .flat_map(|replies| &replies.status)
-            .map(|status| status.generation)
-            .max()
-            .unwrap_or(0)
+        self.statuses().map(|status| status.generation).max().unwrap_or(0)
     }
 
     /// Drops what servers of an earlier generation say about the cluster. Their terms may be the higher ones.
@@ -337,9 +343,7 @@ impl Survey {
 
     /// The host of a metadata or chunk server.
     pub fn host_of(&self, server: u64) -> Option<&HostStatus> {
-        self.hosts
-            .iter()
-            .find(|host| host.number == server || host.disks.iter().any(|disk| disk.server == server))
+        self.hosts.iter().find(|host| host.number == server || has_disk(host, server))
     }
 
     /// Whether the host has servers, and neither the leader nor this survey hears any of them.
@@ -348,9 +352,7 @@ impl Survey {
         let of_members = members.map(|member| {
             member.silent_ms > 0 && self.replies_of(member).is_some_and(|replies| replies.status.is_err())
         });
-        let chunks = self.report().into_iter().flat_map(|report| &report.chunk_servers);
-        let chunks = chunks.filter(|chunk| host.disks.iter().any(|disk| disk.server == chunk.server));
-        let of_chunks = chunks.map(|chunk| {
+        let of_chunks = self.disks().filter(|chunk| has_disk(host, chunk.server)).map(|chunk| {
             chunk.silent_ms > 0
                 && chunk.liveness() != ChunkServerLiveness::Alive
                 && chunk.condition.is_none()

@@ -53,11 +53,11 @@ pub struct Topic {
 }
 
 impl Topic {
-    fn new(name: &'static str) -> Self {
+    pub(crate) fn new(name: &'static str) -> Self {
         Self { name, facts: Vec::new(), reasons: Vec::new() }
     }
 
-    fn warn(&mut self, reason: impl Into<String>) {
+    pub(crate) fn warn(&mut self, reason: impl Into<String>) {
         self.reasons.push((Level::Warning, reason.into()));
     }
 
@@ -70,7 +70,7 @@ impl Topic {
         }
     }
 
-    fn error(&mut self, reason: impl Into<String>) {
+    pub(crate) fn error(&mut self, reason: impl Into<String>) {
         self.reasons.push((Level::Error, reason.into()));
     }
 }
@@ -103,7 +103,7 @@ impl Verdict {
             storage::judge_lost_and_found(of_data, report);
             storage::judge_stalls(of_data, report);
             of_data.facts.extend(crate::classes::facts(report));
-            of_data.facts.extend(crate::owners::fact(report));
+            of_data.facts.extend(storage::quota_fact(report));
             let healths = survey.servers.iter().flat_map(|server| &server.health);
             of_data
                 .facts

@@ -41,7 +41,7 @@ pub(crate) struct ClusterView {
 /// All replicas that have answered, by group and server.
 pub(crate) fn replicas(survey: &Survey) -> BTreeMap<u64, BTreeMap<u64, &GroupStatus>> {
     let mut groups = BTreeMap::<_, BTreeMap<_, _>>::new();
-    for reply in survey.servers.iter().filter_map(|server| server.status.as_ref().ok()) {
+    for reply in survey.statuses() {
         for replica in &reply.groups {
             groups.entry(replica.group).or_default().insert(reply.server, replica);
         }

@@ -5,7 +5,7 @@ use crate::actions::slot::moving::{Moved, Mover};
 use crate::call;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
-use crate::groups::{GroupSummary, summaries};
+use crate::groups::{GroupSummary, RunningReplica, summaries};
 use crate::words::{human_size, or_dash, table};
 use clap::Args;
 use mooseng_core::env::sleep;
@@ -268,8 +268,9 @@ async fn move_leader(admin: &Admin, request: MoveLeaderRequest) -> Result<()> {
 }
 
 fn row(group: &GroupSummary) -> [String; 9] {
-    let name =
-        |(server, votes): &(u64, bool)| if *votes { server.to_string() } else { format!("({server})") };
+    let name = |RunningReplica { server, voter }: &RunningReplica| {
+        if *voter { server.to_string() } else { format!("({server})") }
+    };
     let running = Vec::from_iter(group.running.iter().map(name)).join(",");
     [
         group.group.to_string(),

@@ -7,7 +7,6 @@ use crate::call;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
 use crate::namespace::Namespace;
-use crate::owners::{self, GROUPS, USERS};
 use crate::path::NsPath;
 use crate::value::{ByteSize, parse_value};
 use crate::words::{human_size, or_dash, table};
@@ -17,7 +16,8 @@ use mooseng_core::namespace::{Limit, Op, Quota, QuotaLimits, Refusal};
 use mooseng_core::owner::{Owner, OwnerReport};
 use mooseng_core::time::WallTime;
 use mooseng_machine::calendar::utc;
-use mooseng_net::proto::admin::{AdminClient, ListQuotasRequest};
+use mooseng_net::hosts::LeaderError;
+use mooseng_net::proto::admin::{AdminClient, ListOwnersRequest, ListQuotasRequest, SetOwnerQuotaRequest};
 use names::Names;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -27,6 +27,8 @@ use utoipa::ToSchema;
 
 /// Seven days, as on Linux.
 const GRACE_SECONDS: u32 = 7 * 86_400;
+const USERS: RangeInclusive<Owner> = Owner::User(0)..=Owner::User(u32::MAX);
+const GROUPS: RangeInclusive<Owner> = Owner::Group(0)..=Owner::Group(u32::MAX);
 
 /// Limit the bytes or inodes of a directory tree, user or group; limits that are not named stay as they are
 #[derive(Args)]
@@ -211,7 +213,10 @@ impl Subject {
         let (directory, path) = match self {
             Self::Directory(directory, path) => (*directory, path),
             Self::Owner(owner) => {
-                return Ok(owners::set(namespace.admin.leader().route(), *owner, limits).await?);
+                let request =
+                    SetOwnerQuotaRequest { owner: Some((*owner).into()), limits: Some((&limits).into()) };
+                call!(namespace.admin.leader().route(), AdminClient::set_owner_quota, request)?;
+                return Ok(());
             }
         };
         namespace.admin.note_subject(directory);
@@ -224,19 +229,36 @@ impl Subject {
     }
 }
 
-/// Also returns whether a group is silent.
+/// The first `limit` owners of a range that have inodes or a quota. Also returns whether a group is silent.
 async fn list_owners(
     admin: &Admin,
     range: RangeInclusive<Owner>,
     limit: usize,
 ) -> Result<(Vec<Report>, bool)> {
-    let list = owners::list(admin.leader().route(), range, limit).await?;
-    if list.is_partial {
+    let mut leader = admin.leader();
+    let mut owners = Vec::new();
+    let mut is_partial = false;
+    let mut next = Some(*range.start());
+    while let Some(first) = next
+        && range.contains(&first)
+        && owners.len() < limit
+    {
+        let page =
+            call!(leader.route(), AdminClient::list_owners, ListOwnersRequest { first: Some(first.into()) })?;
+        for wire in page.owners {
+            owners.push(OwnerReport::try_from(wire).map_err(|error| LeaderError::Refused(error.into()))?);
+        }
+        is_partial |= page.is_partial;
+        next = page.next.map(Owner::from);
+    }
+    owners.retain(|report| range.contains(&report.owner));
+    owners.truncate(limit);
+    if is_partial {
         admin.surface.warn(
             "warning: a metadata group does not answer, so the use may be too low; see `mooseng status`",
         );
     }
-    let names = Names::of(list.owners.iter().map(|report| report.owner));
+    let names = Names::of(owners.iter().map(|report| report.owner));
     let report = |OwnerReport { owner, bytes, inodes, quota }| Report {
         owner: Some(owner),
         name: names.get(owner),
@@ -244,7 +266,7 @@ async fn list_owners(
         inodes,
         quota,
     };
-    Ok((list.owners.into_iter().map(report).collect(), list.is_partial))
+    Ok((owners.into_iter().map(report).collect(), is_partial))
 }
 
 /// All quotas, sorted by path. Skips directories that are removed meanwhile.

@@ -2,6 +2,7 @@
 
 use super::Topic;
 use crate::groups::{GroupState, GroupSummary};
+use crate::stop::numbered;
 use crate::survey::Survey;
 
 pub(super) fn judge(survey: &Survey, groups: &[GroupSummary]) -> Topic {
@@ -14,12 +15,9 @@ pub(super) fn judge(survey: &Survey, groups: &[GroupSummary]) -> Topic {
             .push(format!("group {} is being removed, and has {} slots left", group.group, group.slots));
     }
     let named = |state| {
-        let numbers = groups.iter().filter(|group| group.state == state).map(|group| group.group.to_string());
-        match &numbers.collect::<Vec<_>>()[..] {
-            [] => None,
-            [one] => Some(format!("group {one}")),
-            several => Some(format!("groups {}", several.join(", "))),
-        }
+        let numbers =
+            Vec::from_iter(groups.iter().filter(|group| group.state == state).map(|group| group.group));
+        (!numbers.is_empty()).then(|| numbered("group", &numbers))
     };
     if let Some(groups) = named(GroupState::NoQuorum) {
         topic

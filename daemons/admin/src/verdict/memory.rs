@@ -7,8 +7,7 @@ use mooseng_meta_state::hosts::METADATA_HOSTS_MAX;
 use mooseng_net::memory::MemoryLevel;
 
 pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
-    let replies = survey.servers.iter().filter_map(|server| server.status.as_ref().ok());
-    let servers = replies.filter_map(|reply| Some((reply.server, reply.memory?)));
+    let servers = survey.statuses().filter_map(|reply| Some((reply.server, reply.memory?)));
     let Some((server, memory)) = servers.max_by_key(|(_, memory)| (memory.percent(), memory.used)) else {
         return;
     };

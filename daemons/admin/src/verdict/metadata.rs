@@ -210,10 +210,7 @@ fn judge_quorum(topic: &mut Topic, survey: &Survey) {
 
 /// How many more voters each group other than the root can lose.
 fn spare_voters(survey: &Survey) -> impl Iterator<Item = usize> {
-    summaries(survey)
-        .into_iter()
-        .skip(1)
-        .map(|group| group.voters_available.saturating_sub(group.voters.unwrap_or(0) / 2 + 1))
+    summaries(survey).into_iter().skip(1).map(|group| group.voters_available.saturating_sub(group.quorum()))
 }
 
 /// The state of the replica on a member's server. `Absent` if that server does not answer.

@@ -360,3 +360,14 @@ pub(super) fn judge_backup(topic: &mut Topic, backup: &BackupReport) {
             .push(format!("{} of restore points cannot be read", count(backup.held_unreadable, "slice")));
     }
 }
+
+/// A full quota is no fault of the cluster, so this is never a warning.
+pub(super) fn quota_fact(report: &LeaderReport) -> Option<String> {
+    let quotas = count(report.owner_quotas, "quota");
+    match report.owners_over_limit {
+        0 => None,
+        over => Some(format!(
+            "users and groups have used up {over} of {quotas}; see `mooseng quota ls --users --groups`"
+        )),
+    }
+}

@@ -81,7 +81,7 @@ pub(super) fn space_remedy(report: &LeaderReport) -> String {
 /// A group refuses to grow unless most of its voters have space.
 pub(super) fn judge_metadata(topic: &mut Topic, survey: &Survey) {
     let mut short = BTreeMap::<u64, BTreeSet<u64>>::new();
-    for group in survey.servers.iter().flat_map(|replies| &replies.status).flat_map(|status| &status.groups) {
+    for group in survey.statuses().flat_map(|status| &status.groups) {
         if matches!(group.space_level(), DiskSpaceLevel::NearlyFull | DiskSpaceLevel::Full) {
             let replicas = short.entry(group.group).or_default();
             replicas.insert(group.replica);

@@ -29,7 +29,7 @@ pub(crate) fn list(view: &ClusterView) -> Vec<Group> {
         let own = all.remove(&summary.group).unwrap_or_default();
         let replicas = own.iter().map(|(server, replica)| Replica {
             server: *server,
-            votes: summary.running.contains(&(*server, true)),
+            votes: summary.has_voter(*server),
             lag: commit_of(&own).saturating_sub(replica.applied),
         });
         Group {

@@ -1,5 +1,6 @@
 //! What the actions for hosts and disks share: they find a host or a disk by its name or number.
 
+use crate::disks::has_disk;
 use crate::error::{AdminError, Result};
 use crate::leader::Leader;
 use crate::stop::{Stop, numbered};
@@ -17,7 +18,7 @@ pub struct Node {
 impl Node {
     pub fn of_host(host: &HostStatus, report: LeaderReport) -> Self {
         let mut chunks = report.chunk_servers;
-        chunks.retain(|chunk| host.disks.iter().any(|disk| disk.server == chunk.server));
+        chunks.retain(|chunk| has_disk(host, chunk.server));
         Self { host: Some(host.clone()), chunks }
     }
 

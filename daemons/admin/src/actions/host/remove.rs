@@ -4,6 +4,7 @@ use super::chunk_servers::{Node, find_host};
 use crate::action::{Done, Outcome, done};
 use crate::consent::Consent;
 use crate::context::Admin;
+use crate::disks::has_disk;
 use crate::error::{AdminError, Result};
 use crate::leader::Leader;
 use crate::value::parse_value;
@@ -92,10 +93,7 @@ pub async fn follow(leader: &mut Leader, number: u64, limit: Option<Duration>) -
 impl Departure {
     fn drains(&self) -> impl Iterator<Item = (DrainState, String)> {
         self.health.report.iter().flat_map(move |report| {
-            let own = report
-                .chunk_servers
-                .iter()
-                .filter(|chunk| self.host.disks.iter().any(|disk| disk.server == chunk.server));
+            let own = report.chunk_servers.iter().filter(|chunk| has_disk(&self.host, chunk.server));
             own.filter_map(move |chunk| {
                 let (state, text) =
                     drain_state(report, chunk).filter(|(state, _)| *state != DrainState::Drained)?;
