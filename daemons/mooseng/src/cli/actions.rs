@@ -9,7 +9,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use mooseng_admin::action::Entry;
 use mooseng_admin::actions::slot::{SlotArgument, parse_slots_with};
-use mooseng_admin::context::{Admin, Surface};
+use mooseng_admin::context::Surface;
 use mooseng_admin::holders::find_inode;
 use mooseng_admin::path::{NsPath, PathOr};
 use mooseng_admin::value::TokenText;
@@ -47,8 +47,8 @@ pub(super) fn with_local_parser(argument: Arg) -> Arg {
 pub(super) fn run(action: &Entry, matches: &ArgMatches) -> Result<(), CliError> {
     let surface = if matches.get_flag("json") { Surface::Json } else { Surface::Text };
     let read = if action.name == WITHOUT_SESSION { client::read_unchecked } else { client::read_settings };
-    run_client(read(matches)?, async |env, settings| {
-        let admin = Admin::new(env, settings, surface);
+    run_client(read(matches)?, async |mut admin| {
+        admin.surface = surface;
         if action.name == WITHOUT_SESSION {
             for path in mounted::paths(matches) {
                 mounted::check(path, async |path| {

@@ -30,12 +30,7 @@ pub(super) fn read<T>(
     directory: &Path,
     job: impl AsyncFnOnce(&Env) -> Result<T, RestoreError>,
 ) -> Result<T, CliError> {
-    let mut result = None;
-    run_main(async {
-        result = Some(job(&RealEnv::for_reading(directory)?.handle()).await);
-        Ok(())
-    })?;
-    let result = result.expect("the job has run");
+    let result = run_main(async { Ok(job(&RealEnv::for_reading(directory)?.handle()).await) })?;
     result.map_err(|error| CliError::Other(escaped(&format!("{}: {error}", directory.display()))))
 }
 

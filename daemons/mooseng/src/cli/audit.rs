@@ -6,15 +6,13 @@ mod rows;
 mod search;
 mod verify;
 
-use super::client::{parse_subcommand, run_client, with_subcommands};
+use super::client::with_subcommands;
 use super::failure::CliError;
-use clap::{ArgMatches, Command, Subcommand};
+use clap::{Command, Subcommand};
 use mooseng_admin::call;
-use mooseng_admin::context::ClientSettings;
-use mooseng_admin::leader::Leader;
+use mooseng_admin::context::Admin;
 use mooseng_admin::path::NsPath;
 use mooseng_core::env::Address;
-use mooseng_machine::RealEnv;
 use mooseng_net::metaloggers::SILENT_AFTER;
 use mooseng_net::proto::audit::AuditClient;
 use mooseng_net::proto::metalogger::{ListMetaloggersRequest, MetaloggersClient};
@@ -23,7 +21,7 @@ use rows::Format;
 use search::{Conditions, Period};
 
 #[derive(Subcommand)]
-enum AuditCommand {
+pub(super) enum AuditCommand {
     /// Print the lines of the audit log that meet all conditions, oldest first
     Search {
         #[command(flatten)]
@@ -62,20 +60,17 @@ pub(super) fn command() -> Command {
     with_subcommands::<AuditCommand>("audit", "Search and verify the audit log, and report on it")
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let (settings, subcommand) = parse_subcommand(matches)?;
-    run_client(settings, async |env, settings| match subcommand {
+pub(super) async fn run(admin: &Admin, command: AuditCommand) -> Result<(), CliError> {
+    match command {
         AuditCommand::Search { conditions, period, format } => {
-            search::run(&env, &settings, conditions, period, format).await
+            search::run(admin, conditions, period, format).await
         }
-        AuditCommand::Report { path, period, format } => {
-            report::run(&env, &settings, &path, period, format).await
-        }
-        AuditCommand::Access { format } => access::run(&mut Leader::new(&env, settings), format).await,
+        AuditCommand::Report { path, period, format } => report::run(admin, &path, period, format).await,
+        AuditCommand::Access { format } => access::run(&mut admin.leader(), format).await,
         AuditCommand::Verify { since, metalogger } => {
-            verify::run(&env, &settings, since.map(|since| since.at(&env)), metalogger.as_deref()).await
+            verify::run(admin, since.map(|since| since.at(&admin.env)), metalogger.as_deref()).await
         }
-    })
+    }
 }
 
 /// A metalogger that has a feed, or that has not announced itself lately.
@@ -86,14 +81,9 @@ struct Metalogger {
 }
 
 /// Never empty. Silent ones come last.
-async fn metaloggers(
-    env: &RealEnv,
-    settings: &ClientSettings,
-    wanted: Option<&str>,
-) -> Result<Vec<Metalogger>, CliError> {
-    let mut leader = Leader::new(env, settings.clone());
+async fn metaloggers(admin: &Admin, wanted: Option<&str>) -> Result<Vec<Metalogger>, CliError> {
     let mut listed =
-        call!(leader, MetaloggersClient::list_metaloggers, ListMetaloggersRequest {})?.metaloggers;
+        call!(admin.leader(), MetaloggersClient::list_metaloggers, ListMetaloggersRequest {})?.metaloggers;
     listed.retain(|one| one.report.as_ref().is_none_or(|report| !report.address.is_empty()));
     listed.retain(|one| wanted.is_none_or(|wanted| one.name == wanted));
     listed.sort_by_key(|one| one.report.is_none() || u128::from(one.silent_ms) >= SILENT_AFTER.as_millis());
@@ -103,8 +93,9 @@ async fn metaloggers(
             None => "no metalogger with a feed is known; start `mooseng server metalogger`".to_owned(),
         }));
     }
-    let client =
-        |address: &str| AuditClient::new(Channel::new(env, Address::new(address), ChannelConfig::default()));
+    let client = |address: &str| {
+        AuditClient::new(Channel::new(&admin.env, Address::new(address), ChannelConfig::default()))
+    };
     let found = listed.into_iter().map(|one| Metalogger {
         name: one.name,
         client: one.report.as_ref().map(|report| client(&report.address)),

@@ -9,11 +9,9 @@ use super::output::{count, escaped, human_size, print_json, print_line};
 use super::restore::plan::advise;
 use super::{archive, master_keys};
 use clap::{ArgMatches, Args};
-use mooseng_admin::context::ClientSettings;
-use mooseng_admin::leader::Leader;
+use mooseng_admin::context::Admin;
 use mooseng_core::id::ClusterId;
 use mooseng_core::time::WallTime;
-use mooseng_machine::RealEnv;
 use mooseng_machine::calendar::utc;
 use mooseng_meta_server::backup::{self, BackupError, LeaderClient, file};
 use mooseng_meta_state::{CrossCheck, State, check};
@@ -94,11 +92,11 @@ pub(super) fn create(matches: &ArgMatches) -> Result<(), CliError> {
     let options: CreateOptions = client::parse(matches)?;
     let path = &options.file;
     let (settings, mut target) = (client::read_settings(matches)?, FileTarget::create(path)?);
-    run_client(settings, async |env, settings| {
+    run_client(settings, async |admin| {
         let hold = !options.no_hold;
-        let mut leader = Leader::new(&env, settings.clone());
+        let mut leader = admin.leader();
         let before = leader.report().await?.held_backups;
-        let taken = backup::take(&mut leader_client(&env, settings), &mut target, hold).await;
+        let taken = backup::take(&mut leader_client(&admin), &mut target, hold).await;
         print_info(path, "written", &taken.map_err(|error| name_file(path, error))?, options.json)?;
         // The backup has succeeded, even if the leader is gone now.
         let Ok(after) = leader.report().await else { return Ok(()) };
@@ -131,9 +129,9 @@ fn check_master_key(named: Option<&PathBuf>, state: &State) -> Result<&'static s
     master_keys::open_backup(&path, state).map(|_| "intact, and the master key opens it")
 }
 
-pub(super) fn leader_client(env: &RealEnv, settings: ClientSettings) -> LeaderClient {
+pub(super) fn leader_client(Admin { env, settings, .. }: &Admin) -> LeaderClient {
     let channels = Channels::new(env.handle(), ChannelConfig::default());
-    LeaderClient::new(env, channels, settings.servers, settings.timeout)
+    LeaderClient::new(env, channels, settings.servers.clone(), settings.timeout)
 }
 
 /// Reads and verifies a backup file.

@@ -1,18 +1,15 @@
 //! `mooseng security ca rotate`: replaces the cluster's CA and master key.
 
-use super::client::{parse_subcommand, run_client};
 use super::failure::CliError;
-use super::output::{print_line, surface};
+use super::output::print_line;
 use super::{credential, renewal};
-use clap::{ArgMatches, Args};
+use clap::Args;
 use mooseng_admin::actions::authority::status;
 use mooseng_admin::ca::{awaited, step};
 use mooseng_admin::consent::Consent;
-use mooseng_admin::context::ClientSettings;
-use mooseng_admin::leader::Leader;
+use mooseng_admin::context::Admin;
 use mooseng_core::env::sleep;
 use mooseng_core::identity::Role;
-use mooseng_machine::RealEnv;
 use mooseng_meta_state::hosts::RotationStage;
 use mooseng_net::hosts::to_hex;
 use mooseng_net::keys::KeyClient;
@@ -44,28 +41,21 @@ pub(super) struct RotateOptions {
     consent: Consent,
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let (settings, RotateOptions { force, forget, consent }) = parse_subcommand(matches)?;
-    run_client(settings, async |env, settings| {
-        let mut keys = KeyClient::new(Leader::new(&env, settings.clone()).into_route());
-        rotate(&env, settings, force, forget, consent).await?;
-        if forget {
-            keys.forget_master_keys().await?;
-            print_line(
-                "the earlier master keys are dropped; take a new backup now, then delete your copies of them",
-            )?;
-        }
-        Ok(())
-    })
+pub(super) async fn run(admin: &Admin, options: RotateOptions) -> Result<(), CliError> {
+    let mut keys = KeyClient::new(admin.leader().into_route());
+    rotate(admin, &options).await?;
+    if options.forget {
+        keys.forget_master_keys().await?;
+        print_line(
+            "the earlier master keys are dropped; take a new backup now, then delete your copies of them",
+        )?;
+    }
+    Ok(())
 }
 
-async fn rotate(
-    env: &RealEnv,
-    settings: ClientSettings,
-    force: bool,
-    forget: bool,
-    consent: Consent,
-) -> Result<(), CliError> {
+async fn rotate(admin: &Admin, options: &RotateOptions) -> Result<(), CliError> {
+    let RotateOptions { force, forget, consent } = *options;
+    let Admin { env, settings, .. } = admin;
     // The command's own credential takes part, like that of a mount.
     let path = credential::of_client(
         settings.credential.clone(),
@@ -73,13 +63,13 @@ async fn rotate(
         &[Role::Operator, Role::Reader],
     )?;
     renewal::keep_every(INTERVAL, env, &path, (&settings.servers, &MemberList::default()))?;
-    let leader = &mut Leader::new(env, settings);
+    let leader = &mut admin.leader();
     let request = RotateAuthorityRequest { steps: status(leader).await?.steps, force };
     // Without an option, the command only follows a rotation in progress.
     if force || forget || request.steps.is_multiple_of(RotationStage::ALL.len() as u64) {
         let skipped = if force { " Hosts and mounts that do not follow are shut out." } else { "" };
         let lost = if forget { " The new master.key restores no earlier backup." } else { "" };
-        consent.ask(surface(), &format!("{EFFECT}{skipped}{lost}")).await?;
+        consent.ask(admin.surface, &format!("{EFFECT}{skipped}{lost}")).await?;
     }
     consent.announce("This follows the rotation in progress.")?;
     leader.call_hosts(HostsClient::rotate_authority, &request).await?;

@@ -1,17 +1,18 @@
 //! `mooseng cluster capacity`: when the chunk servers will be full, by a console's history.
 
-use super::client::{self, parse_subcommand, run_client};
 use super::console::Consoles;
 use super::failure::CliError;
 use super::output::{human_size, long_duration, print_json, print_line};
 use crate::settings::{ByteSize, FromText};
-use clap::{ArgMatches, Args, Command};
+use clap::Args;
+use mooseng_admin::context::Admin;
 use mooseng_console::{Capacity, CapacityPlan, Kept, PoolForecast, Question, Spared};
 use mooseng_core::time::WallTime;
 use mooseng_machine::calendar::utc;
 
+/// Forecast when the cluster will be full
 #[derive(Args)]
-struct CapacityOptions {
+pub(super) struct CapacityOptions {
     /// Also forecast with further disks, such as 2x16TiB
     #[arg(long, value_name = "[COUNTx]SIZE", value_parser = disks)]
     add: Option<u64>,
@@ -29,28 +30,19 @@ fn disks(text: &str) -> Result<u64, &'static str> {
     bytes().ok_or("write a size such as 16TiB, or a count and a size such as 2x16TiB")
 }
 
-pub(super) fn command() -> Command {
-    let command = Command::new("capacity").about("Forecast when the cluster will be full");
-    client::flags(CapacityOptions::augment_args(command))
-}
-
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let (settings, options) = parse_subcommand::<CapacityOptions>(matches)?;
-    let plan = CapacityPlan { add_bytes: options.add, class: options.class.clone() };
-    run_client(settings, async |env, settings| {
-        let capacity: Capacity =
-            Consoles::find(&env, &settings).await?.ask(Question::Capacity(plan.clone())).await?;
-        if options.json {
-            return print_json(&capacity);
-        }
-        print_line(describe(&capacity, &plan))?;
-        // A single pool has all disks.
-        if capacity.pools.len() > 1 {
-            capacity.pools.iter().map(describe_pool).try_for_each(print_line)?;
-        }
-        capacity.spared.iter().flat_map(describe_spared).try_for_each(print_line)?;
-        capacity.kept.iter().map(describe_kept).try_for_each(print_line)
-    })
+pub(super) async fn run(admin: &Admin, options: CapacityOptions) -> Result<(), CliError> {
+    let plan = CapacityPlan { add_bytes: options.add, class: options.class };
+    let capacity: Capacity = Consoles::find(admin).await?.ask(Question::Capacity(plan.clone())).await?;
+    if options.json {
+        return print_json(&capacity);
+    }
+    print_line(describe(&capacity, &plan))?;
+    // A single pool has all disks.
+    if capacity.pools.len() > 1 {
+        capacity.pools.iter().map(describe_pool).try_for_each(print_line)?;
+    }
+    capacity.spared.iter().flat_map(describe_spared).try_for_each(print_line)?;
+    capacity.kept.iter().map(describe_kept).try_for_each(print_line)
 }
 
 fn describe_pool(pool: &PoolForecast) -> String {

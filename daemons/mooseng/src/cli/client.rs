@@ -5,12 +5,12 @@ use super::failure::CliError;
 use super::members_file::MEMBERS_FILE;
 use super::ns::mounted;
 use super::ns::with_namespace;
+use super::output::surface;
 use super::{SECTIONS, host, renewal, settings, up};
-use crate::cli::client;
 use crate::credentials;
 use crate::settings::{RoleSettings, Section, SettingsError, key};
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
-use mooseng_admin::context::ClientSettings;
+use mooseng_admin::context::{Admin, ClientSettings};
 use mooseng_admin::path::NamedMount;
 use mooseng_core::env::Address;
 use mooseng_core::identity::Role;
@@ -142,20 +142,29 @@ pub(super) fn with_subcommands<V: Subcommand>(name: &'static str, about: &'stati
 pub(super) fn parse_subcommand<V: FromArgMatches>(
     matches: &ArgMatches,
 ) -> Result<(ClientSettings, V), CliError> {
-    Ok((client::read_settings(matches)?, parse(matches)?))
+    Ok((read_settings(matches)?, parse(matches)?))
+}
+
+/// Runs a command that needs nothing but its options and the cluster.
+pub(super) fn run<A: FromArgMatches>(
+    matches: &ArgMatches,
+    command: impl AsyncFnOnce(&Admin, A) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    let (settings, options) = parse_subcommand(matches)?;
+    run_client(settings, async |admin| command(&admin, options).await)
 }
 
 /// Runs a subcommand in a diskless environment, with a credential that the servers do not refuse.
-pub(super) fn run_client(
+pub(super) fn run_client<T>(
     settings: ClientSettings,
-    subcommand: impl AsyncFnOnce(RealEnv, ClientSettings) -> Result<(), CliError>,
-) -> Result<(), CliError> {
+    subcommand: impl AsyncFnOnce(Admin) -> Result<T, CliError>,
+) -> Result<T, CliError> {
     let path = credential::of_client(settings.credential.clone(), &settings.servers, &ROLES)?;
     run_without_credential(async |env| {
         let stored = credential::adopt(&env, &path)?;
         credential::check_accepted(&env, &settings.servers).await?;
         renewal::once(&env, &path, &stored, &settings.servers).await;
-        subcommand(env, settings).await
+        subcommand(Admin::new(env, settings, surface())).await
     })
 }
 

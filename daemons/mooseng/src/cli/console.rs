@@ -99,8 +99,8 @@ pub(super) fn link_command() -> Command {
 }
 
 pub(super) fn print_links(matches: &ArgMatches) -> Result<(), CliError> {
-    run_client(client::read_settings(matches)?, async |env, settings| {
-        links(&env, &settings).await?.iter().try_for_each(print_line)
+    run_client(client::read_settings(matches)?, async |admin| {
+        links(&admin.env, &admin.settings).await?.iter().try_for_each(print_line)
     })
 }
 

@@ -1,11 +1,11 @@
 //! `mooseng cluster events`: the state changes of all processes, as a console has stored them.
 
-use super::client::{self, parse_subcommand, run_client};
 use super::console::{Consoles, seconds_ago};
 use super::failure::CliError;
 use super::output::{escaped, print_line};
-use clap::{ArgMatches, Args, Command};
+use clap::Args;
 use mooseng_admin::action::to_json;
+use mooseng_admin::context::Admin;
 use mooseng_admin::value::parse_value;
 use mooseng_console::{Event, EventFilter, Question};
 use mooseng_core::env::sleep;
@@ -16,8 +16,9 @@ use std::time::Duration;
 
 const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
 
+/// Show what has happened in the cluster
 #[derive(Args)]
-struct EventsOptions {
+pub(super) struct EventsOptions {
     /// Show only events whose source or message contains this
     text: Option<String>,
     /// Show all events of this time, such as 2h, instead of the last 100
@@ -34,38 +35,30 @@ struct EventsOptions {
     json: bool,
 }
 
-pub(super) fn command() -> Command {
-    let command = Command::new("events").about("Show what has happened in the cluster");
-    client::flags(EventsOptions::augment_args(command))
-}
-
 pub(super) fn line(Event { time_ms, level, source, message, .. }: &Event) -> String {
     let time = utc(WallTime(time_ms.saturating_mul(1_000_000)));
     escaped(&format!("{time}  {level:7}  {source:9}  {message}"))
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let (settings, options) = parse_subcommand::<EventsOptions>(matches)?;
-    run_client(settings, async |env, settings| {
-        let mut consoles = Consoles::find(&env, &settings).await?;
-        let mut filter = EventFilter {
-            from: options.since.map(|time| seconds_ago(&env, time)),
-            after: options.since.and(Some(0)),
-            trouble: Some(options.trouble),
-            text: options.text,
-            ..EventFilter::default()
-        };
-        loop {
-            let events: Vec<Event> = consoles.ask(Question::Events(filter.clone())).await?;
-            for event in &events {
-                print_line(if options.json { to_json(event).to_string() } else { line(event) })?;
-            }
-            filter.after = events.last().map(|last| last.id).or(filter.after).or(Some(0));
-            match (events.is_empty(), options.follow) {
-                (true, false) => return Ok(()),
-                (true, true) => sleep(&env, FOLLOW_PAUSE).await,
-                (false, _) => {}
-            }
+pub(super) async fn run(admin: &Admin, options: EventsOptions) -> Result<(), CliError> {
+    let mut consoles = Consoles::find(admin).await?;
+    let mut filter = EventFilter {
+        from: options.since.map(|time| seconds_ago(&admin.env, time)),
+        after: options.since.and(Some(0)),
+        trouble: Some(options.trouble),
+        text: options.text,
+        ..EventFilter::default()
+    };
+    loop {
+        let events: Vec<Event> = consoles.ask(Question::Events(filter.clone())).await?;
+        for event in &events {
+            print_line(if options.json { to_json(event).to_string() } else { line(event) })?;
         }
-    })
+        filter.after = events.last().map(|last| last.id).or(filter.after).or(Some(0));
+        match (events.is_empty(), options.follow) {
+            (true, false) => return Ok(()),
+            (true, true) => sleep(&admin.env, FOLLOW_PAUSE).await,
+            (false, _) => {}
+        }
+    }
 }

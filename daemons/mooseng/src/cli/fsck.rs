@@ -23,8 +23,8 @@ pub(super) fn command() -> Command {
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let settings = client::read_settings(matches)?;
-    run_client(settings, async |env, settings| {
-        let (mut leader, verify) = (leader_client(&env, settings), matches.get_flag("verify"));
+    run_client(settings, async |admin| {
+        let (mut leader, verify) = (leader_client(&admin), matches.get_flag("verify"));
         let mut report = fsck::run(&mut leader, verify).await?;
         if verify {
             fsck::scrub_metadata(&mut leader, &mut report.findings).await?;

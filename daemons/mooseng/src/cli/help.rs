@@ -3,7 +3,7 @@
 use super::failure::CliError;
 use super::output::print_line;
 use super::{client, manual, tree};
-use clap::{ArgMatches, Args, Command, ValueHint};
+use clap::{ArgMatches, Args, ValueHint};
 use clap_complete::{Shell, generate};
 use std::path::PathBuf;
 
@@ -11,7 +11,7 @@ use std::path::PathBuf;
 #[derive(Args)]
 #[group(multiple = false)]
 #[command(after_help = "For the current bash: source <(mooseng help --completion bash)")]
-struct HelpOptions {
+pub(super) struct HelpOptions {
     /// The words of a command
     #[arg(value_name = "COMMAND")]
     words: Vec<String>,
@@ -21,10 +21,6 @@ struct HelpOptions {
     /// Print the completion script for this shell
     #[arg(long, value_name = "SHELL")]
     completion: Option<Shell>,
-}
-
-pub(super) fn command() -> Command {
-    client::local_command::<HelpOptions>()
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {

@@ -9,7 +9,7 @@ use super::failure::CliError;
 use super::output::print_line;
 use clap::{ArgMatches, Args, Command, Subcommand};
 use mooseng_admin::action::to_json;
-use mooseng_admin::context::{Admin, ClientSettings, Surface};
+use mooseng_admin::context::ClientSettings;
 use mooseng_admin::error::AdminError;
 use mooseng_admin::namespace::{Namespace, attr_of, refused, unexpected_reply};
 use mooseng_admin::path;
@@ -97,12 +97,11 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 }
 
 /// Runs a subcommand in a new session.
-pub(super) fn with_namespace(
+pub(super) fn with_namespace<T>(
     settings: ClientSettings,
-    subcommand: impl AsyncFnOnce(&Namespace) -> Result<(), CliError>,
-) -> Result<(), CliError> {
-    run_client(settings, async |env, settings| {
-        let admin = Admin::new(env, settings, Surface::Text);
+    subcommand: impl AsyncFnOnce(&Namespace) -> Result<T, CliError>,
+) -> Result<T, CliError> {
+    run_client(settings, async |admin| {
         let result = subcommand(&admin.namespace().await?).await;
         admin.close().await;
         result

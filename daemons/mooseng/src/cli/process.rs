@@ -34,7 +34,7 @@ pub(super) fn runtime() -> Result<Runtime, CliError> {
 }
 
 /// Runs the main task of a process. Does not wait for other tasks, which may hang in a system call.
-pub(super) fn run_main(main: impl Future<Output = Result<(), CliError>>) -> Result<(), CliError> {
+pub(super) fn run_main<T>(main: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
     let runtime = runtime()?;
     let result = runtime.block_on(main);
     runtime.shutdown_background();

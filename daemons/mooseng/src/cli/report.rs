@@ -7,10 +7,10 @@ mod source;
 
 pub(super) use source::diagnostics;
 
-use super::client::{self, parse_subcommand, run_client, run_without_credential};
+use super::client::{parse_subcommand, run_client, run_without_credential};
 use super::failure::CliError;
 use super::output::{count, escaped, print_line};
-use clap::{ArgMatches, Args, Command};
+use clap::{ArgMatches, Args};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use mooseng_core::env::Clock;
@@ -25,8 +25,9 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
+/// Write an archive for a bug report: versions, settings, status, events, metrics and logs
 #[derive(Args)]
-struct ReportOptions {
+pub(super) struct ReportOptions {
     /// The archive to create; by default mooseng-report-TIME.tar.gz
     file: Option<PathBuf>,
     /// Keep the names of files and directories in the status, the events and the logs
@@ -42,11 +43,6 @@ struct Report {
     missing: Vec<String>,
 }
 
-pub(super) fn command() -> Command {
-    let about = "Write an archive for a bug report: versions, settings, status, events, metrics and logs";
-    client::flags(ReportOptions::augment_args(Command::new("report").about(about)))
-}
-
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, options) = parse_subcommand::<ReportOptions>(matches)?;
     let now = BootClock.wall();
@@ -57,9 +53,9 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     };
     let file = File::options().write(true).create_new(true).mode(0o600).open(&path).map_err(failed)?;
     let mut report = Report { has_file_names: options.file_names, ..Report::default() };
-    let collected = run_client(settings, async |env, settings| {
-        let survey = cluster::collect(&mut report, &env, &settings).await?;
-        hosts::collect(&mut report, &env, &survey, settings.timeout).await;
+    let collected = run_client(settings, async |admin| {
+        let survey = cluster::collect(&mut report, &admin).await?;
+        hosts::collect(&mut report, &admin.env, &survey, admin.settings.timeout).await;
         Ok(())
     });
     collected.unwrap_or_else(|error| report.miss("the cluster", error));

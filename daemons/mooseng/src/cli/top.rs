@@ -1,12 +1,12 @@
 //! `mooseng cluster top`: the busiest clients and servers, live.
 
-use super::client::{self, parse_subcommand, run_client};
 use super::console::Consoles;
 use super::failure::CliError;
 use super::output::{escaped, human_size, or_dash, print_json, print_line, table};
 use super::process::run_until_signal;
-use clap::{ArgMatches, Args, Command};
+use clap::Args;
 use futures::future::select;
+use mooseng_admin::context::Admin;
 use mooseng_console::{Load, Question, Top, TopRow};
 use ratatui::Frame;
 use ratatui::crossterm::event::{self, Event, KeyCode};
@@ -26,8 +26,9 @@ const REFRESH_PAUSE: Duration = Duration::from_secs(1);
 const KEY_PAUSE: Duration = Duration::from_millis(50);
 const HISTORY_MAX: usize = 200;
 
+/// Watch the busiest clients and servers; q ends it
 #[derive(Args)]
-struct TopOptions {
+pub(super) struct TopOptions {
     /// Print the tables once, as into a pipe
     #[arg(long)]
     once: bool,
@@ -36,32 +37,20 @@ struct TopOptions {
     json: bool,
 }
 
-pub(super) fn command() -> Command {
-    let command = Command::new("top").about("Watch the busiest clients and servers; q ends it");
-    client::flags(TopOptions::augment_args(command))
-}
-
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let (settings, options) = parse_subcommand::<TopOptions>(matches)?;
-    run_client(settings, async |env, settings| {
-        let mut consoles = Consoles::find(&env, &settings).await?;
-        let top: Top = consoles.ask(Question::Top).await?;
-        if options.json {
-            return print_json(&top);
-        }
-        if options.once || !io::stdout().is_terminal() {
-            let tables = tables(&top).map(|lines| lines.join("\n")).join("\n\n");
-            return print_line(format_args!(
-                "{}\n{}\n\n{tables}",
-                verdict(&top),
-                totals(&top.load).join(", ")
-            ));
-        }
-        let live = async { select(pin!(watch(consoles, top)), pin!(wait_for_quit())).await.factor_first().0 };
-        let result = run_until_signal(live).await;
-        let _ = ratatui::try_restore();
-        result
-    })
+pub(super) async fn run(admin: &Admin, options: TopOptions) -> Result<(), CliError> {
+    let mut consoles = Consoles::find(admin).await?;
+    let top: Top = consoles.ask(Question::Top).await?;
+    if options.json {
+        return print_json(&top);
+    }
+    if options.once || !io::stdout().is_terminal() {
+        let tables = tables(&top).map(|lines| lines.join("\n")).join("\n\n");
+        return print_line(format_args!("{}\n{}\n\n{tables}", verdict(&top), totals(&top.load).join(", ")));
+    }
+    let live = async { select(pin!(watch(consoles, top)), pin!(wait_for_quit())).await.factor_first().0 };
+    let result = run_until_signal(live).await;
+    let _ = ratatui::try_restore();
+    result
 }
 
 /// In raw mode, Ctrl-C arrives as a key.

@@ -1,19 +1,16 @@
 //! `mooseng debug trace`: the slowest calls, and what they waited for.
 
-use super::client::{parse_subcommand, run_client};
 use super::console::{Consoles, seconds_ago};
 use super::failure::CliError;
 use super::output::{long_duration, or_dash, path_text, print_line, table};
-use clap::{ArgMatches, Args, value_parser};
+use clap::{Args, value_parser};
 use mooseng_admin::action::to_json;
-use mooseng_admin::context::ClientSettings;
-use mooseng_admin::leader::Leader;
+use mooseng_admin::context::Admin;
 use mooseng_admin::paths::{Links, paths_of};
 use mooseng_admin::value::parse_value;
 use mooseng_console::{Question, Trace, TraceFilter};
 use mooseng_core::env::Net;
 use mooseng_core::identity::Role;
-use mooseng_machine::RealEnv;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -39,52 +36,44 @@ pub(super) struct TraceOptions {
 }
 
 /// Empty for a reader, and without a quorum.
-async fn paths(env: &RealEnv, settings: ClientSettings, traces: &[Trace]) -> BTreeMap<String, String> {
+async fn paths(admin: &Admin, traces: &[Trace]) -> BTreeMap<String, String> {
     let inodes = BTreeSet::from_iter(traces.iter().filter_map(|trace| trace.inode.as_ref()?.parse().ok()));
-    if inodes.is_empty() || env.net().identity().is_none_or(|own| own.principal.role() != Role::Operator) {
+    if inodes.is_empty()
+        || admin.env.net().identity().is_none_or(|own| own.principal.role() != Role::Operator)
+    {
         return BTreeMap::new();
     }
-    let paths = paths_of(Leader::new(env, settings).route(), &inodes, Links::Any)
-        .await
-        .unwrap_or_default()
-        .into_iter();
+    let paths = paths_of(admin.leader().route(), &inodes, Links::Any).await.unwrap_or_default().into_iter();
     paths.filter_map(|(inode, paths)| Some((inode.to_string(), path_text(paths.first()?)))).collect()
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let (settings, TraceOptions { since, operation, source, limit, json }) = parse_subcommand(matches)?;
-    run_client(settings, async |env, settings| {
-        let filter = TraceFilter {
-            from: Some(seconds_ago(&env, since)),
-            to: None,
-            source,
-            operation,
-            limit: Some(limit),
-        };
-        let traces: Vec<Trace> = Consoles::find(&env, &settings).await?.ask(Question::Traces(filter)).await?;
-        let paths = paths(&env, settings, &traces).await;
-        let path = |trace: &Trace| paths.get(trace.inode.as_ref()?).cloned();
-        if json {
-            let objects = traces.iter().map(|trace| {
-                let mut object = to_json(&trace);
-                object["path"] = to_json(&path(trace));
-                object
-            });
-            return print_line(format_args!("{:#}", Value::from_iter(objects)));
-        }
-        if traces.is_empty() {
-            let time = long_duration(since.as_millis() as u64);
-            return print_line(format_args!("no such call took over 10 ms in the last {time}"));
-        }
-        let rows = traces.iter().map(|trace| {
-            [
-                format!("{}{} ms", if trace.hanging { "over " } else { "" }, trace.duration_ns / 1_000_000),
-                trace.operation.clone(),
-                trace.host.clone(),
-                or_dash(path(trace).or(trace.inode.as_ref().map(|inode| format!("inode {inode}")))),
-                trace.explanation.clone(),
-            ]
+pub(super) async fn run(admin: &Admin, options: TraceOptions) -> Result<(), CliError> {
+    let TraceOptions { since, operation, source, limit, json } = options;
+    let from = Some(seconds_ago(&admin.env, since));
+    let filter = TraceFilter { from, to: None, source, operation, limit: Some(limit) };
+    let traces: Vec<Trace> = Consoles::find(admin).await?.ask(Question::Traces(filter)).await?;
+    let paths = paths(admin, &traces).await;
+    let path = |trace: &Trace| paths.get(trace.inode.as_ref()?).cloned();
+    if json {
+        let objects = traces.iter().map(|trace| {
+            let mut object = to_json(&trace);
+            object["path"] = to_json(&path(trace));
+            object
         });
-        table(["TIME", "CALL", "HOST", "FILE", "WAITED FOR"], rows).iter().try_for_each(print_line)
-    })
+        return print_line(format_args!("{:#}", Value::from_iter(objects)));
+    }
+    if traces.is_empty() {
+        let time = long_duration(since.as_millis() as u64);
+        return print_line(format_args!("no such call took over 10 ms in the last {time}"));
+    }
+    let rows = traces.iter().map(|trace| {
+        [
+            format!("{}{} ms", if trace.hanging { "over " } else { "" }, trace.duration_ns / 1_000_000),
+            trace.operation.clone(),
+            trace.host.clone(),
+            or_dash(path(trace).or(trace.inode.as_ref().map(|inode| format!("inode {inode}")))),
+            trace.explanation.clone(),
+        ]
+    });
+    table(["TIME", "CALL", "HOST", "FILE", "WAITED FOR"], rows).iter().try_for_each(print_line)
 }

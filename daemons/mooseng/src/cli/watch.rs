@@ -8,6 +8,7 @@ use super::{credential, renewal, settings};
 use crate::settings::{RoleSettings, Section, key};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use futures::future::{Either, select};
+use mooseng_admin::context::Admin;
 use mooseng_admin::path::NsPath;
 use mooseng_core::calendar::utc;
 use mooseng_core::env::{Address, async_trait};
@@ -64,7 +65,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     if !has_path && !moves_name && forgotten.is_none() {
         return Err(CliError::Usage("path: not set; specify what to watch, such as /".to_owned()));
     }
-    run_client(client::read_settings(matches)?, async |env, settings| {
+    run_client(client::read_settings(matches)?, async |Admin { env, settings, .. }| {
         let failed = |error: WatchError| CliError::Other(error.to_string());
         let mut source = match metalogger {
             Some(address) => Source::of(&env, vec![address], ChannelConfig::default()),

@@ -3,11 +3,10 @@
 use super::rows::Format;
 use super::search::{Period, each_event};
 use crate::cli::failure::CliError;
-use mooseng_admin::context::ClientSettings;
+use mooseng_admin::context::Admin;
 use mooseng_admin::path::NsPath;
 use mooseng_core::calendar::utc;
 use mooseng_core::time::WallTime;
-use mooseng_machine::RealEnv;
 use mooseng_meta_logger::feed::event::{Event, EventOp};
 use mooseng_net::proto::audit::SearchAuditRequest;
 use serde_json::Value;
@@ -26,8 +25,7 @@ struct Tally {
 }
 
 pub(super) async fn run(
-    env: &RealEnv,
-    settings: &ClientSettings,
+    admin: &Admin,
     path: &NsPath,
     period: Period,
     format: Format,
@@ -53,7 +51,7 @@ pub(super) async fn run(
         tally.last = tally.last.max(time);
         Ok(())
     };
-    each_event(env, settings, request, period, count).await?;
+    each_event(admin, request, period, count).await?;
     let row = |((principal, uid), tally): ((String, Option<u32>), Tally)| -> [Value; 8] {
         let Tally { changes, removals, refusals, gaps, first, last } = tally;
         let [changes, removals, refusals, gaps] = [changes, removals, refusals, gaps].map(Value::from);

@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
 
 #[derive(Args, Clone, Copy)]
-pub(super) struct Format {
+pub(in crate::cli) struct Format {
     /// Print one JSON object in each line
     #[arg(long, conflicts_with = "csv")]
     pub(super) json: bool,

@@ -5,7 +5,7 @@ use super::{Metalogger, metaloggers};
 use crate::cli::failure::CliError;
 use crate::cli::output::{human_duration, print_line};
 use clap::Args;
-use mooseng_admin::context::ClientSettings;
+use mooseng_admin::context::Admin;
 use mooseng_admin::path::NsPath;
 use mooseng_admin::value::parse_value;
 use mooseng_core::calendar::{parse_utc, utc};
@@ -36,7 +36,7 @@ const COLUMNS: [&str; 15] = [
 ];
 
 #[derive(Args)]
-pub(super) struct Conditions {
+pub(in crate::cli) struct Conditions {
     /// This file or directory, and everything below it
     #[arg(long)]
     path: Option<NsPath>,
@@ -52,7 +52,7 @@ pub(super) struct Conditions {
 }
 
 #[derive(Args)]
-pub(super) struct Period {
+pub(in crate::cli) struct Period {
     /// How long ago, such as 7d; or a time in UTC, such as 2027-03-01 or 2027-03-01T14:05
     #[arg(long, value_name = "TIME", value_parser = parse_period_end)]
     since: Option<PeriodEnd>,
@@ -65,7 +65,7 @@ pub(super) struct Period {
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(super) enum PeriodEnd {
+pub(in crate::cli) enum PeriodEnd {
     Ago(Duration),
     At(WallTime),
 }
@@ -97,21 +97,20 @@ pub(super) fn parse_period_end(text: &str) -> Result<PeriodEnd, String> {
 
 /// Passes each matching line to `visit`. It asks the first metalogger that answers.
 pub(super) async fn each_event(
-    env: &RealEnv,
-    settings: &ClientSettings,
+    admin: &Admin,
     mut request: SearchAuditRequest,
     period: Period,
     mut visit: impl FnMut(Event) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
-    request.since = period.since.map_or(0, |since| since.at(env).0);
-    request.until = period.until.map_or(0, |until| until.at(env).0);
+    request.since = period.since.map_or(0, |since| since.at(&admin.env).0);
+    request.until = period.until.map_or(0, |until| until.at(&admin.env).0);
     if request.until != 0 && request.until <= request.since {
         return Err(CliError::Usage("until: must be later than --since".to_owned()));
     }
-    let mut candidates = metaloggers(env, settings, period.metalogger.as_deref()).await?;
+    let mut candidates = metaloggers(admin, period.metalogger.as_deref()).await?;
     loop {
         let metalogger = &candidates[0];
-        let page = match read_page(env, metalogger, &request, settings.timeout).await {
+        let page = match read_page(admin, metalogger, &request).await {
             Err(_) if request.after.is_empty() && candidates.len() > 1 => {
                 candidates.remove(0);
                 continue;
@@ -138,18 +137,16 @@ pub(super) async fn each_event(
 }
 
 async fn read_page(
-    env: &RealEnv,
+    admin: &Admin,
     metalogger: &Metalogger,
     request: &SearchAuditRequest,
-    timeout: Duration,
 ) -> Result<SearchAuditReply, CliError> {
-    let page = metalogger.client()?.search_audit(request, env.clock().now() + timeout).await;
-    page.map_err(|error| metalogger.failed(error))
+    let deadline = admin.env.clock().now() + admin.settings.timeout;
+    metalogger.client()?.search_audit(request, deadline).await.map_err(|error| metalogger.failed(error))
 }
 
 pub(super) async fn run(
-    env: &RealEnv,
-    settings: &ClientSettings,
+    admin: &Admin,
     conditions: Conditions,
     period: Period,
     format: Format,
@@ -169,7 +166,7 @@ pub(super) async fn run(
         Format { csv: true, .. } => print_csv(&cells(&event)),
         _ => print_line(text(&event)),
     };
-    each_event(env, settings, request, period, print).await
+    each_event(admin, request, period, print).await
 }
 
 /// In the order of [`COLUMNS`].

@@ -4,32 +4,28 @@ use super::{Metalogger, metaloggers};
 use crate::cli::failure::CliError;
 use crate::cli::output::{count, print_line};
 use mooseng_admin::call;
-use mooseng_admin::context::ClientSettings;
+use mooseng_admin::context::Admin;
 use mooseng_admin::error::{EXIT_ERROR, EXIT_UNKNOWN};
-use mooseng_admin::leader::Leader;
 use mooseng_core::calendar::utc;
 use mooseng_core::time::WallTime;
-use mooseng_machine::RealEnv;
 use mooseng_meta_logger::audit::{Verdict, verify};
 use mooseng_net::proto::audit::{AuditChainsClient, ListChainRequest};
 
 pub(super) async fn run(
-    env: &RealEnv,
-    settings: &ClientSettings,
+    admin: &Admin,
     since: Option<WallTime>,
     wanted: Option<&str>,
 ) -> Result<(), CliError> {
-    let mut leader = Leader::new(env, settings.clone());
-    let marks = call!(leader, AuditChainsClient::list_chain, ListChainRequest::default())?.marks;
+    let marks = call!(admin.leader(), AuditChainsClient::list_chain, ListChainRequest::default())?.marks;
     let check = async |metalogger: &Metalogger| {
         let principal = format!("metalogger/{}", metalogger.name);
         let own = marks.iter().filter(|mark| mark.principal == principal).cloned().collect();
-        let verdict = verify(env, metalogger.client()?, own, since, settings.timeout).await;
+        let verdict = verify(&admin.env, metalogger.client()?, own, since, admin.settings.timeout).await;
         verdict.map_err(|error| metalogger.failed(error))
     };
     let mut is_intact = true;
     let mut is_complete = true;
-    for metalogger in metaloggers(env, settings, wanted).await? {
+    for metalogger in metaloggers(admin, wanted).await? {
         let verdict = check(&metalogger).await;
         is_intact &= verdict.as_ref().ok().is_none_or(|verdict| verdict.problems.is_empty());
         is_complete &= verdict.is_ok();

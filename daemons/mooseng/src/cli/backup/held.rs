@@ -6,7 +6,6 @@ use crate::cli::failure::CliError;
 use crate::cli::output::{print_line, surface};
 use clap::{ArgMatches, Args};
 use mooseng_admin::consent::Consent;
-use mooseng_admin::leader::Leader;
 use mooseng_core::time::WallTime;
 use mooseng_machine::calendar::utc;
 use std::num::NonZeroU64;
@@ -29,10 +28,10 @@ pub(in crate::cli) fn release(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, ReleaseOptions { backup, consent }) = parse_subcommand(matches)?;
     let number: Option<NonZeroU64> = backup.as_ref().and_then(|path| path.to_str()?.parse().ok());
     let info = if number.is_some() { None } else { backup.as_deref().map(read_info).transpose()? };
-    run_client(settings, async |env, settings| {
-        let mut client = leader_client(&env, settings.clone());
+    run_client(settings, async |admin| {
+        let mut client = leader_client(&admin);
         if let Some(number) = number {
-            let held = Leader::new(&env, settings).report().await?.held_backups;
+            let held = admin.leader().report().await?.held_backups;
             let Some(backup) = held.iter().find(|backup| backup.index == number.get()) else {
                 return Err(CliError::Other(format!(
                     "release: backup {number} is not held; see `mooseng backup ls`, or write ./{number} for a file"

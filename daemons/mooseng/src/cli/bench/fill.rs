@@ -29,8 +29,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let prefix: &String = matches.get_one("prefix").expect("clap requires it");
     let each = matches.get_one::<u32>("files").expect("clap requires it").div_ceil(STREAMS);
     let is_flat = matches.get_flag("flat");
-    run_client(client::read_settings(matches)?, async |env, settings| {
-        let session = Session::open(&env, SessionConfig::new(settings.servers)).await?;
+    run_client(client::read_settings(matches)?, async |admin| {
+        let session = Session::open(&admin.env, SessionConfig::new(admin.settings.servers)).await?;
         let directories = if is_flat {
             vec![make_directory(&session, prefix.clone()).await?; STREAMS as usize]
         } else {

@@ -28,9 +28,9 @@ pub(in crate::cli) struct ConfirmOptions {
 
 pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, options) = parse_subcommand::<ConfirmOptions>(matches)?;
-    run_client(settings, async |env, settings| {
+    run_client(settings, async |admin| {
         options.consent.ask(Surface::Text, WARNING).await?;
-        backup::confirm(&mut leader_client(&env, settings), options.force).await?;
+        backup::confirm(&mut leader_client(&admin), options.force).await?;
         print_line(match options.json {
             true => r#"{"confirmed": true}"#,
             false => "confirmed; the cluster deletes unused data again, so take a new backup now",

@@ -1,12 +1,12 @@
 //! `mooseng cluster init`: creates a cluster with a random ID and one voter. No command makes a server a voter of an
 //! existing cluster: with an emptied disk, that voter would have forgotten its votes and acknowledgements.
 
-use crate::cli::client::{local_command, parse, run_without_credential};
+use crate::cli::client::{parse, run_without_credential};
 use crate::cli::failure::CliError;
 use crate::cli::host::{self, HostFiles, HostOptions, HostPlan};
 use crate::cli::new_store;
 use crate::cli::output::print_line;
-use clap::{ArgMatches, Args, Command, value_parser};
+use clap::{ArgMatches, Args, value_parser};
 use mooseng_admin::actions::token::{JOIN, TOKEN_LIFETIME, new_hosts};
 use mooseng_core::identity::Principal;
 use mooseng_machine::RealEnv;
@@ -31,7 +31,7 @@ pub(in crate::cli) struct FirstToken {
 
 /// Create a cluster with this computer as its first host, and print the command for further hosts
 #[derive(Args)]
-struct InitOptions {
+pub(in crate::cli) struct InitOptions {
     #[command(flatten)]
     token: FirstToken,
     /// Store file data without encryption; `mooseng security key create default` turns it on later
@@ -39,10 +39,6 @@ struct InitOptions {
     no_encryption: bool,
     #[command(flatten)]
     host: HostOptions,
-}
-
-pub(in crate::cli) fn command() -> Command {
-    local_command::<InitOptions>()
 }
 
 pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {

@@ -3,7 +3,7 @@
 use crate::cli::failure::CliError;
 use crate::cli::output::escaped;
 use mooseng_admin::action::to_json;
-use mooseng_admin::context::ClientSettings;
+use mooseng_admin::context::{Admin, ClientSettings};
 use mooseng_admin::error::AdminError;
 use mooseng_console::Question;
 use mooseng_core::env::{Address, sleep};
@@ -57,7 +57,7 @@ pub(in crate::cli) struct Consoles {
 }
 
 impl Consoles {
-    pub(in crate::cli) async fn find(env: &RealEnv, settings: &ClientSettings) -> Result<Self, CliError> {
+    pub(in crate::cli) async fn find(Admin { env, settings, .. }: &Admin) -> Result<Self, CliError> {
         let connect = |console: ConsoleAddress| {
             Channel::new(env, Address::new(console.address), ChannelConfig::default())
         };

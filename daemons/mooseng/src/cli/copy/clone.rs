@@ -2,14 +2,19 @@
 
 use super::path::LocalPath;
 use super::run_copier;
+use crate::cli::client::parse;
 use crate::cli::failure::CliError;
 use crate::cli::output::{count, escaped, print_line};
-use clap::{ArgMatches, Args, Command, FromArgMatches};
+use clap::{ArgMatches, Args};
 use mooseng_fuse::SystemFiles;
 use std::path::PathBuf;
 
+/// Copy a file or a tree with all its attributes, sharing its data
 #[derive(Args)]
-struct CloneOptions {
+#[command(
+    after_help = "The copy gets its name when it is finished. It shows one instant only with --snapshot."
+)]
+pub(in crate::cli) struct CloneOptions {
     /// A file or a directory below a mount point
     source: PathBuf,
     /// The path of the copy, which must not exist
@@ -19,15 +24,8 @@ struct CloneOptions {
     snapshot: Option<String>,
 }
 
-pub(in crate::cli) fn command() -> Command {
-    CloneOptions::augment_args(Command::new("clone"))
-        .about("Copy a file or a tree with all its attributes, sharing its data")
-        .after_help("The copy gets its name when it is finished. It shows one instant only with --snapshot.")
-}
-
 pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let options =
-        CloneOptions::from_arg_matches(matches).map_err(|error| CliError::Other(error.to_string()))?;
+    let options: CloneOptions = parse(matches)?;
     let path = LocalPath::new(&options.source)?;
     let source = match &options.snapshot {
         Some(snapshot) => path.in_snapshot(snapshot)?,

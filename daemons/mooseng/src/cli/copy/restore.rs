@@ -35,57 +35,52 @@ fn time_ago(text: &str) -> Result<WallTime, String> {
 }
 
 pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    crate::cli::client::parse::<RestoreOptions>(matches)?.run()
-}
-
-impl RestoreOptions {
-    fn run(self) -> Result<(), CliError> {
-        let path = former_path(LocalPath::new(&self.path)?);
-        let (mut base, names) = path.in_mount()?;
-        let top = base.open()?;
-        // Without views, each directory would give a line.
-        if SystemFiles::at(&base.0.join(VIEWS_NAME)).is_err() {
-            SystemFiles::run(SystemFiles::default().trash(&top)).map_err(|error| failed(&base.0, &error))?;
+    let options: RestoreOptions = crate::cli::client::parse(matches)?;
+    let path = former_path(LocalPath::new(&options.path)?);
+    let (mut base, names) = path.in_mount()?;
+    let top = base.open()?;
+    // Without views, each directory would give a line.
+    if SystemFiles::at(&base.0.join(VIEWS_NAME)).is_err() {
+        SystemFiles::run(SystemFiles::default().trash(&top)).map_err(|error| failed(&base.0, &error))?;
+    }
+    let mut to = None;
+    if let Some(target) = &options.to {
+        let (parent, name) = LocalPath::new(target)?.split()?;
+        to = Some((parent.open()?, name));
+        base = parent;
+    }
+    let report =
+        run_copier(&base.0, |copier| SystemFiles::run(copier.restore(top, &names, options.since, to)))?;
+    let target = options.to.as_ref().unwrap_or(&path.0);
+    if let Some(older) = older_directory(&path, options.since) {
+        stderr::log(problem(&older, "is an older directory of this name; restore that path with --to"));
+    }
+    if report.copied > 0 {
+        return print_line(escaped(&format!(
+            "restored {} to {}",
+            count(report.copied, "name"),
+            target.display()
+        )));
+    }
+    let is_file = |above: &&Path| SystemFiles::at(above).is_ok_and(|found| !found.status.is_directory());
+    if options.to.is_none()
+        && let Some(file) = path.0.ancestors().skip(1).find(is_file)
+    {
+        return Err(problem(file, "is no directory now; move it away, or restore with --to"));
+    }
+    match LocalPath::new(target)?.open() {
+        Ok(found) if found.status.is_directory() => {
+            print_line(escaped(&format!("the trash has nothing that {} lacks", target.display())))
         }
-        let mut to = None;
-        if let Some(target) = &self.to {
-            let (parent, name) = LocalPath::new(target)?.split()?;
-            to = Some((parent.open()?, name));
-            base = parent;
+        Ok(_) if options.to.is_none() => {
+            Err(problem(target, "exists; restore an earlier file of this name with --to"))
         }
-        let report =
-            run_copier(&base.0, |copier| SystemFiles::run(copier.restore(top, &names, self.since, to)))?;
-        let target = self.to.as_ref().unwrap_or(&path.0);
-        if let Some(older) = older_directory(&path, self.since) {
-            stderr::log(problem(&older, "is an older directory of this name; restore that path with --to"));
-        }
-        if report.copied > 0 {
-            return print_line(escaped(&format!(
-                "restored {} to {}",
-                count(report.copied, "name"),
-                target.display()
-            )));
-        }
-        let is_file = |above: &&Path| SystemFiles::at(above).is_ok_and(|found| !found.status.is_directory());
-        if self.to.is_none()
-            && let Some(file) = path.0.ancestors().skip(1).find(is_file)
-        {
-            return Err(problem(file, "is no directory now; move it away, or restore with --to"));
-        }
-        match LocalPath::new(target)?.open() {
-            Ok(found) if found.status.is_directory() => {
-                print_line(escaped(&format!("the trash has nothing that {} lacks", target.display())))
-            }
-            Ok(_) if self.to.is_none() => {
-                Err(problem(target, "exists; restore an earlier file of this name with --to"))
-            }
-            _ => {
-                let within = if self.since.is_some() { " from that time" } else { "" };
-                Err(problem(
-                    &path.0,
-                    format!("your trash has nothing of it{within}; list .mooseng/trash in its directory"),
-                ))
-            }
+        _ => {
+            let within = if options.since.is_some() { " from that time" } else { "" };
+            Err(problem(
+                &path.0,
+                format!("your trash has nothing of it{within}; list .mooseng/trash in its directory"),
+            ))
         }
     }
 }

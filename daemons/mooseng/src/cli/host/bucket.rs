@@ -121,8 +121,8 @@ fn with_target(
     command: impl AsyncFnOnce(Target) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     if let Some(directory) = options.directory.clone() {
-        return run_client(settings, async |env, settings| {
-            command(Target { leader: Leader::new(&env, settings), env, directory, server: None }).await
+        return run_client(settings, async |admin| {
+            command(Target { leader: admin.leader(), env: admin.env, directory, server: None }).await
         });
     }
     let files = HostFiles::new(options.root.as_deref())?;
@@ -134,10 +134,10 @@ fn with_target(
     }
     let _lock = files.lock()?;
     let config = files.load()?;
-    run_client(settings, async |env, settings| {
-        let leader = Leader::new(&env, settings);
+    run_client(settings, async |admin| {
+        let directory = files.path("buckets");
         let server = Some(chunk_process(config.number).0);
-        let mut target = Target { env, leader, directory: files.path("buckets"), server };
+        let mut target = Target { leader: admin.leader(), env: admin.env, directory, server };
         if ClusterId(target.status().await?.cluster) != config.cluster {
             return Err(CliError::Other(
                 "credential: is from another cluster than this host; choose one with --credential".into(),

@@ -83,14 +83,11 @@ fn inherited_class(settings: ClientSettings, trees: &Trees) -> Result<(String, S
     if !trees.target.exists() {
         path = path.split_last().map(|(parent, _)| parent).unwrap_or_default();
     }
-    let mut found = Default::default();
     with_namespace(settings, async |namespace| {
         let class = namespace.find(&path).await?.class;
         let classes = namespace.classes().await?;
-        found = (classes.name_of(class), super::classes::redundancy(&classes, class));
-        Ok(())
-    })?;
-    Ok(found)
+        Ok((classes.name_of(class), super::classes::redundancy(&classes, class)))
+    })
 }
 
 fn losses_of_moosefs(trees: &Trees, classes: &ClassTable) -> Result<Vec<String>, CliError> {

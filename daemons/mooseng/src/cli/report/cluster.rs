@@ -7,14 +7,13 @@ use crate::cli::failure::CliError;
 use mooseng_admin::action::to_json;
 use mooseng_admin::actions::session;
 use mooseng_admin::actions::session::ListedSession;
-use mooseng_admin::context::{Admin, ClientSettings, Surface};
+use mooseng_admin::context::{Admin, Surface};
 use mooseng_admin::leader::Leader;
 use mooseng_admin::status::ClusterStatus;
 use mooseng_admin::survey::{IncompleteFile, Survey};
 use mooseng_admin::verdict::Verdict;
 use mooseng_admin::{call, status};
 use mooseng_console::{Event, EventFilter, Question, Top, TraceFilter};
-use mooseng_machine::RealEnv;
 use mooseng_net::proto::admin::{AdminClient, ListSettingsRequest};
 use mooseng_volume::Phase;
 use serde_json::Value;
@@ -23,12 +22,8 @@ use std::time::Duration;
 const EVENTS_MAX: usize = 10_000;
 const SLOW_CALLS_AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
 
-pub(super) async fn collect(
-    report: &mut Report,
-    env: &RealEnv,
-    settings: &ClientSettings,
-) -> Result<Survey, CliError> {
-    let mut survey = Admin::new(env.clone(), settings.clone(), Surface::Text).survey().await?;
+pub(super) async fn collect(report: &mut Report, admin: &Admin) -> Result<Survey, CliError> {
+    let mut survey = admin.survey().await?;
     if !report.has_file_names {
         remove_names(&mut survey);
     }
@@ -38,23 +33,21 @@ pub(super) async fn collect(
     report.texts.insert("status.json".to_owned(), pretty(to_json(&ClusterStatus::of(&survey, &verdict))));
     // A server that hangs would cost each further call its timeout.
     let answering = survey.servers.iter().filter(|server| server.status.is_ok());
-    let settings = ClientSettings {
-        servers: answering.map(|server| server.address.clone()).collect(),
-        ..settings.clone()
-    };
-    if settings.servers.is_empty() {
+    let mut admin = admin.clone();
+    admin.settings.servers = answering.map(|server| server.address.clone()).collect();
+    if admin.settings.servers.is_empty() {
         report.miss("settings, sessions, events and chunk servers", "no metadata server answers");
         return Ok(survey);
     }
     if survey.report().is_some() {
-        let mut leader = Leader::new(env, settings.clone());
+        let mut leader = admin.leader();
         report.add("settings.json", cluster_settings(&mut leader).await.map(pretty));
         let sessions = sessions(&mut leader, report.has_file_names).await;
         report.add("sessions.json", sessions.map(pretty));
     } else {
         report.miss("settings.json and sessions.json", "no metadata leader answers");
     }
-    if let Err(error) = ask_console(report, env, &settings).await {
+    if let Err(error) = ask_console(report, &admin).await {
         report.miss("events, slow calls and the load of mounts", error);
     }
     Ok(survey)
@@ -100,8 +93,8 @@ async fn sessions(leader: &mut Leader, has_file_names: bool) -> Result<Value, Cl
     Ok(sessions.iter().map(|status| to_json(&ListedSession::of(status))).collect())
 }
 
-async fn ask_console(report: &mut Report, env: &RealEnv, settings: &ClientSettings) -> Result<(), CliError> {
-    let mut consoles = Consoles::find(env, settings).await?;
+async fn ask_console(report: &mut Report, admin: &Admin) -> Result<(), CliError> {
+    let mut consoles = Consoles::find(admin).await?;
     let mut newest_first = Vec::<Event>::new();
     while newest_first.len() < EVENTS_MAX {
         let before = newest_first.last().map(|oldest| oldest.id);
@@ -115,7 +108,7 @@ async fn ask_console(report: &mut Report, env: &RealEnv, settings: &ClientSettin
     let lines = newest_first.iter().rev().map(|event| events::line(event) + "\n");
     report.texts.insert("events.log".to_owned(), lines.collect());
     let filter = TraceFilter {
-        from: Some(seconds_ago(env, SLOW_CALLS_AGE_MAX)),
+        from: Some(seconds_ago(&admin.env, SLOW_CALLS_AGE_MAX)),
         limit: Some(100),
         ..TraceFilter::default()
     };
