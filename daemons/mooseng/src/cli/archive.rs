@@ -1,6 +1,6 @@
 //! Lists or verifies the archive of a metalogger. It needs no cluster.
 
-use super::failure::CliError;
+use super::failure::{CliError, problem};
 use super::output::{count, escaped, print_json, print_line, table};
 use super::process::run_main;
 use mooseng_admin::error::{EXIT_ERROR, EXIT_WARNING};
@@ -31,7 +31,7 @@ pub(super) fn read<T>(
     job: impl AsyncFnOnce(&Env) -> Result<T, RestoreError>,
 ) -> Result<T, CliError> {
     let result = run_main(async { Ok(job(&RealEnv::for_reading(directory)?.handle()).await) })?;
-    result.map_err(|error| CliError::Other(escaped(&format!("{}: {error}", directory.display()))))
+    result.map_err(|error| problem(directory, error))
 }
 
 fn lines(listing: &Listing) -> Vec<String> {

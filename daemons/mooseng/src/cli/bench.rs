@@ -2,10 +2,12 @@
 
 mod fill;
 
+use super::actions::json_flag;
+use super::client;
 use super::failure::CliError;
 use super::output::{count, print_bytes, print_line};
 use super::process::{run_main, stop_signal};
-use clap::{Arg, ArgMatches, Command, FromArgMatches, Subcommand};
+use clap::{Arg, ArgMatches, Command, Subcommand};
 use futures::future::{Either, select};
 use indicatif::{ProgressBar, ProgressStyle};
 use mooseng_admin::action::to_json;
@@ -67,8 +69,7 @@ pub(super) fn command() -> Command {
     let database = Arg::new("database").long("database").value_name("FILE|URL").global(true).help(
         "A SQLite file or a postgres:// URL [default: MOOSENG_BENCH_DATABASE, or ~/.local/state/mooseng/bench.sqlite]",
     );
-    let json = Arg::new("json").long("json").global(true).action(clap::ArgAction::SetTrue).help("Print JSON");
-    BenchCommand::augment_subcommands(Command::new("bench").args([database, json]))
+    BenchCommand::augment_subcommands(Command::new("bench").args([database, json_flag().global(true)]))
         .about("Measure file systems and clusters, and compare the results")
         .subcommand(fill::command())
         .subcommand_required(true)
@@ -88,7 +89,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             "database: {file}: does not exist; specify a file with results"
         )));
     }
-    match BenchCommand::from_arg_matches(matches).map_err(|error| CliError::Other(error.to_string()))? {
+    match client::parse::<BenchCommand>(matches)? {
         BenchCommand::Ls => {
             let benchmarks = mooseng_suite::list();
             options.print(Output { json: to_json(&benchmarks), text: text::benchmarks(&benchmarks) })

@@ -1,8 +1,9 @@
 //! `mooseng file cache`: walks a tree in a mount, and asks the mount to warm, count or drop each file in its disk cache.
 
+use super::actions::json_flag;
 use super::failure::CliError;
 use super::output::{count, escaped, human_size, print_json, print_line};
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgMatches, Command, value_parser};
 
 use mooseng_client::disk_cache::DiskCacheStats;
 use mooseng_client::file::CacheAction;
@@ -28,14 +29,12 @@ const ACTIONS: [(&str, CacheAction, &str); 3] = [
 pub(super) fn command() -> Command {
     let path = Arg::new("path").value_name("PATH").required(true).value_parser(value_parser!(PathBuf));
     let path = path.help("A file or a directory tree in a mount with --cache-dir");
-    let json = Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print JSON");
     Command::new("cache")
         .about("Fill, inspect or empty the disk cache of a mount")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommands(
-            ACTIONS
-                .map(|(name, _, about)| Command::new(name).about(about).args([path.clone(), json.clone()])),
+            ACTIONS.map(|(name, _, about)| Command::new(name).about(about).args([path.clone(), json_flag()])),
         )
 }
 

@@ -8,6 +8,7 @@ pub(super) use asking::{Consoles, links, seconds_ago};
 use super::client::{self, run_client, with_default_file};
 use super::credential::{self, CREDENTIAL, METADATA};
 use super::failure::CliError;
+use super::host::with_port;
 use super::members_file::MEMBERS_FILE;
 use super::output::print_line;
 use super::process::{
@@ -118,10 +119,6 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     run_main(serve(&settings))
 }
 
-fn host_and_port(host: &str, port: impl Display) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-}
-
 async fn listen<T, E: Display>(
     settings: &RoleSettings,
     key: &'static str,
@@ -129,10 +126,9 @@ async fn listen<T, E: Display>(
 ) -> Result<T, CliError> {
     let host: String = settings.get("address")?;
     let port = u16::try_from(settings.get::<u64>(key)?);
-    let address =
-        host_and_port(&host, port.map_err(|_| settings.invalid(key, "is out of range", "0 to 65535"))?);
-    let bound = match bind(Address::new(address.as_str())).await {
-        Err(_) if settings.is_default(key) => bind(Address::new(host_and_port(&host, 0))).await,
+    let address = with_port(&host, port.map_err(|_| settings.invalid(key, "is out of range", "0 to 65535"))?);
+    let bound = match bind(address.clone()).await {
+        Err(_) if settings.is_default(key) => bind(with_port(&host, 0)).await,
         bound => bound,
     };
     bound.map_err(|error| CliError::Other(format!("{key}: {address}: cannot listen: {error}")))
@@ -184,7 +180,7 @@ async fn serve(settings: &RoleSettings) -> Result<(), CliError> {
             .into());
     }
     let scheme = if own.ip().is_loopback() && matches!(https, Https::Cluster(_)) { "http" } else { "https" };
-    let url = format!("{scheme}://{}", host_and_port(&name, own.port()));
+    let url = format!("{scheme}://{}", with_port(&name, own.port()));
     let bench_directory =
         settings.find::<PathBuf>("bench-directory")?.and_then(|path| std::path::absolute(path).ok());
     let config = ConsoleConfig {

@@ -5,7 +5,7 @@ mod path;
 pub(super) mod restore;
 pub(super) mod rollback;
 
-use super::failure::CliError;
+use super::failure::{CliError, problem};
 use super::output::{count, escaped, long_duration};
 use super::process::{raise_open_files_limit, runtime, stop_signal};
 use mooseng_client::copier::{Copier, Failure, Report};
@@ -17,7 +17,6 @@ use mooseng_machine::stderr;
 use rustix::fs::Mode;
 use rustix::rand::{GetRandomFlags, getrandom};
 use std::ffi::OsStr;
-use std::fmt::Display;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -146,8 +145,4 @@ fn failed(path: &Path, error: &FsError) -> CliError {
         }
         error => problem(path, error),
     }
-}
-
-fn problem(path: &Path, what: impl Display) -> CliError {
-    CliError::Other(escaped(&format!("{}: {what}", path.display())))
 }

@@ -7,14 +7,16 @@
 //! | 2 | wrong usage | error |
 //! | 3 | no answer; the outcome is unknown | the check itself failed |
 
+use super::output::escaped;
 use crate::credentials::CredentialError;
 use crate::settings::SettingsError;
+use std::fmt::Display;
+use std::path::Path;
 
 use mooseng_admin::error::{AdminError, ErrorCode};
 use mooseng_client::ClientError;
 use mooseng_fuse::MountError;
 use mooseng_machine::StartError;
-use mooseng_net::history::SnapshotError;
 use mooseng_net::hosts::LeaderError;
 use std::ffi::OsString;
 
@@ -86,8 +88,6 @@ impl From<LeaderError> for CliError {
     }
 }
 
-impl From<SnapshotError> for CliError {
-    fn from(error: SnapshotError) -> Self {
-        Self::Admin(error.into())
-    }
+pub(super) fn problem(path: &Path, what: impl Display) -> CliError {
+    CliError::Other(escaped(&format!("{}: {what}", path.display())))
 }

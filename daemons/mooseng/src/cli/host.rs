@@ -16,7 +16,7 @@ pub(super) use bucket_file::BucketFile;
 pub(super) use disk_file::{DiskFile, configured_kind, disk_files};
 pub(super) use files::{HostConfig, HostFiles, SECTION, default_settings, failure_at, sync_ancestors};
 pub(super) use options::{
-    CHUNK_PORT, DiskPlan, HostOptions, HostPlan, check_empty, check_port, check_usable,
+    CHUNK_PORT, DiskPlan, HostOptions, HostPlan, check_empty, check_port, check_usable, with_port,
 };
 pub(super) use services::{
     give_to_chunk_server, leader, restart, roles_to_start, start, start_servers, uses_systemd, wait_for_mount,

@@ -28,7 +28,6 @@ use mooseng_core::namespace::Op;
 use mooseng_machine::stderr;
 use record::Record;
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tree::Trees;
@@ -164,8 +163,4 @@ fn set_quotas_and_retentions(settings: ClientSettings, trees: &Trees) -> Result<
 fn counter(what: &'static str) -> ProgressBar {
     let style = ProgressStyle::with_template("{elapsed:>4}  {msg}: {human_pos}").expect("a valid template");
     ProgressBar::no_length().with_style(style).with_message(what)
-}
-
-fn problem(path: &Path, what: impl Display) -> CliError {
-    CliError::Other(escaped(&format!("{}: {what}", path.display())))
 }

@@ -1,10 +1,11 @@
 //! `mooseng debug wan`: cuts and slows the links of `mooseng up --regions`, and kills its regions.
 
+use super::actions::json_flag;
 use super::client::{parse_subcommand, with_subcommands};
 use super::failure::CliError;
 use super::output::{human_size, or_dash, print_line, table};
 use super::up;
-use clap::{Arg, ArgAction, ArgMatches, Command, Subcommand};
+use clap::{ArgMatches, Command, Subcommand};
 use mooseng_admin::action::to_json;
 use mooseng_admin::actions::federation::{Rate, parse_rate};
 use mooseng_admin::value::parse_value;
@@ -68,7 +69,7 @@ pub(super) struct LinkState {
 }
 
 pub(super) fn command() -> Command {
-    let json = Arg::new("json").long("json").action(ArgAction::SetTrue).global(true).help("Print JSON");
+    let json = json_flag().global(true);
     with_subcommands::<WanCommand>("wan", "Disturb the links and regions of `mooseng up --regions`").arg(json)
 }
 

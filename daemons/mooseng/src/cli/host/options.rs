@@ -84,7 +84,7 @@ pub(in crate::cli) struct DiskPlan {
     pub(in crate::cli) data: PathBuf,
 }
 
-pub(super) fn with_port(host: &str, port: u16) -> Address {
+pub(in crate::cli) fn with_port(host: &str, port: u16) -> Address {
     Address::new(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
 }
 

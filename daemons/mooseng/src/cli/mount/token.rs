@@ -5,7 +5,7 @@ use super::super::client::run_without_credential;
 use super::super::failure::CliError;
 use super::super::output::{escaped, print_line};
 use super::super::{credential, redeem};
-use super::request::MountRequest;
+use super::request::{MountRequest, absolute};
 use super::{background, origin};
 use crate::credentials;
 use mooseng_client::{Session, SessionConfig};
@@ -17,8 +17,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 fn credential_path(configured: Option<PathBuf>) -> PathBuf {
-    let path = configured.unwrap_or_else(|| credential::own_directory().join("mount.pem"));
-    std::path::absolute(&path).unwrap_or(path)
+    absolute(configured.unwrap_or_else(|| credential::own_directory().join("mount.pem")))
 }
 
 /// Replaces the credential of the mount at `point`, which then adopts it. False if no mount with that file runs there.

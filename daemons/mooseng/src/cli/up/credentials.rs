@@ -80,11 +80,10 @@ pub(super) fn keep(
     Ok(())
 }
 
-fn socket_address(server: &Address) -> io::Result<SocketAddr> {
-    SocketAddr::from_abstract_name(format!(
-        "mooseng-up-{}",
-        server.as_str().replace("localhost:", "127.0.0.1:")
-    ))
+/// The abstract socket with this purpose that is named after a server.
+pub(super) fn socket_address(purpose: &str, server: &Address) -> io::Result<SocketAddr> {
+    let server = server.as_str().replace("localhost:", "127.0.0.1:");
+    SocketAddr::from_abstract_name(format!("mooseng-{purpose}-{server}"))
 }
 
 /// Answers [`find_credential`] until the process ends.
@@ -92,7 +91,7 @@ pub(super) fn publish<'a>(data: &Path, servers: impl Iterator<Item = &'a Address
     let path =
         std::path::absolute(path(data, &operator())).map_err(|error| CredentialError::new(data, error))?;
     for server in servers {
-        match socket_address(server).and_then(|address| UnixListener::bind_addr(&address)) {
+        match socket_address("up", server).and_then(|address| UnixListener::bind_addr(&address)) {
             Ok(listener) => answer_all(listener, path.clone().into_os_string().into_vec()),
             Err(error) => {
                 stderr::log(format_args!("{server}: {error}; commands need --credential {}", path.display()))
@@ -116,7 +115,7 @@ pub(super) fn answer_all(listener: UnixListener, answer: Vec<u8>) {
 /// The operator's credential of the `mooseng up` that serves one of these addresses.
 pub(in crate::cli) fn find_credential(servers: &[Address]) -> Option<PathBuf> {
     servers.iter().find_map(|server| {
-        let stream = connect_to_own(&socket_address(server).ok()?)?;
+        let stream = connect_to_own(&socket_address("up", server).ok()?)?;
         let mut path = Vec::new();
         stream.take(PATH_BYTES_MAX).read_to_end(&mut path).ok().filter(|length| *length > 0)?;
         Some(OsString::from_vec(path).into())

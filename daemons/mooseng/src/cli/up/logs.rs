@@ -10,9 +10,7 @@ use std::path::{Path, PathBuf};
 
 /// The path of the rotated log.
 pub(super) fn rotated(log: &Path) -> PathBuf {
-    let mut name = log.as_os_str().to_owned();
-    name.push(".old");
-    name.into()
+    log.with_added_extension("old")
 }
 
 /// If the log exceeds `bytes_max`, copies its last `bytes_max` bytes to the rotated log and truncates it.

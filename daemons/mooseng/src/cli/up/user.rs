@@ -18,12 +18,14 @@ pub(super) async fn take_new_root(session: &Session) -> Result<(), FsError> {
         && let Answer::Attr(Attr { version: 1, .. }) =
             session.query(&Query::GetAttr { inode }).await?.outcome?
     {
-        let change = AttrChange {
-            uid: Some(geteuid().as_raw()),
-            gid: Some(getegid().as_raw()),
-            ..AttrChange::default()
-        };
-        session.mutate(&Op::SetAttr { inode, change }).await?.outcome?;
+        session.mutate(&take(inode)).await?.outcome?;
     }
     Ok(())
+}
+
+/// Makes this user the owner.
+pub(super) fn take(inode: InodeId) -> Op {
+    let uid = Some(geteuid().as_raw());
+    let gid = Some(getegid().as_raw());
+    Op::SetAttr { inode, change: AttrChange { uid, gid, ..AttrChange::default() } }
 }

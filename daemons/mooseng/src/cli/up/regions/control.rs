@@ -4,7 +4,7 @@
 use super::relay::{self, Direction};
 use super::{Region, process_prefix};
 use crate::cli::failure::CliError;
-use crate::cli::up::credentials::connect_to_own;
+use crate::cli::up::credentials::{connect_to_own, socket_address};
 use crate::cli::up::supervisor::Switch;
 use crate::cli::wan::{LinkState, LocalRegion, WanCommand, WanState};
 use futures::channel::mpsc::UnboundedSender;
@@ -15,8 +15,6 @@ use rustix::process::geteuid;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::net::Shutdown;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -28,16 +26,10 @@ const COMMAND_MAX: Duration = Duration::from_secs(5);
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(60);
 const FAILURE_PAUSE: Duration = Duration::from_millis(1);
 
-fn socket_address(server: &Address) -> io::Result<SocketAddr> {
-    SocketAddr::from_abstract_name(format!(
-        "mooseng-wan-{}",
-        server.as_str().replace("localhost:", "127.0.0.1:")
-    ))
-}
-
 /// Sends a command to the `mooseng up` that serves one of these addresses.
 pub(in crate::cli) fn ask_wan(servers: &[Address], command: &WanCommand) -> Result<WanState, CliError> {
-    let Some(mut stream) = servers.iter().find_map(|server| connect_to_own(&socket_address(server).ok()?))
+    let Some(mut stream) =
+        servers.iter().find_map(|server| connect_to_own(&socket_address("wan", server).ok()?))
     else {
         let line = "no `mooseng up --regions` serves these addresses; start it, or pass --metadata";
         return Err(CliError::Other(line.to_owned()));
@@ -65,7 +57,7 @@ fn position(regions: &[LocalRegion], name: &str) -> Result<usize, String> {
 }
 
 fn listen(server: &Address) -> io::Result<UnixListener> {
-    let listener = std::os::unix::net::UnixListener::bind_addr(&socket_address(server)?)?;
+    let listener = std::os::unix::net::UnixListener::bind_addr(&socket_address("wan", server)?)?;
     listener.set_nonblocking(true)?;
     UnixListener::from_std(listener)
 }

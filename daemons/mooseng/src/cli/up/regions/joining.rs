@@ -14,10 +14,8 @@ use mooseng_admin::error::{AdminError, failed};
 use mooseng_admin::namespace::Namespace;
 use mooseng_admin::path::{NsPath, PathOr};
 use mooseng_client::{Session, SessionConfig};
-use mooseng_core::namespace::{AttrChange, Op};
 use mooseng_machine::{RealEnv, stderr};
 use mooseng_volume::{Mode, Order};
-use rustix::process::{getegid, geteuid};
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -112,12 +110,7 @@ async fn federate(regions: &[Region], sessions: &[Namespace]) -> Result<(), CliE
     for (path, _) in VOLUMES {
         let path: NsPath = path.parse().map_err(CliError::Other)?;
         let (volume, _) = first.find_volume(&PathOr::Path(path.clone())).await?;
-        let change = AttrChange {
-            uid: Some(geteuid().as_raw()),
-            gid: Some(getegid().as_raw()),
-            ..AttrChange::default()
-        };
-        let reply = first.namespace.session.mutate(&Op::SetAttr { inode: volume.root(), change }).await?;
+        let reply = first.namespace.session.mutate(&user::take(volume.root())).await?;
         reply.outcome.map_err(|refusal| AdminError::Refused { path: path.to_string(), refusal })?;
         for joiner in &all[1..] {
             adding::join_in(joiner, &VolumeJoin { path: path.clone(), cache_size: None, group: None })
