@@ -122,15 +122,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         let supervisor = Supervisor::new(cluster.process_specs()?, SupervisorConfig::default());
         let stop = stop_signal()?;
         super::reload::ignore_user_signal()?;
-        let addresses = cluster.voters.iter().map(|peer| peer.address.clone()).collect();
-        let report = report(
-            addresses,
-            cluster.chunks.iter().map(|peer| peer.server).collect(),
-            credentials::path(&cluster.data, &credentials::operator()),
-            cluster.id,
-            cluster.mount.clone(),
-            cluster.console.is_some(),
-        );
+        let report = report(&cluster);
         announce(format_args!(
             "starting {} metadata servers and {} chunk servers; data and logs are in {}",
             cluster.voters.len(),
@@ -144,24 +136,17 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 }
 
 /// Prints a line when the cluster is ready, one when it is mounted, and the link to its console.
-async fn report(
-    servers: Vec<Address>,
-    chunks: Vec<ServerId>,
-    operator: PathBuf,
-    cluster: Option<ClusterId>,
-    place: Option<MountPoint>,
-    has_console: bool,
-) {
-    let text = servers.iter().map(Address::as_str).collect::<Vec<_>>().join(",");
+async fn report(cluster: &Cluster) {
+    let servers = cluster.servers();
     let Ok(env) = RealEnv::without_disk() else { return };
-    if let Err(error) = credential::adopt(&env, &operator) {
+    if let Err(error) = credential::adopt(&env, &credentials::path(&cluster.data, &credentials::operator())) {
         return stderr::log(error);
     }
     let mut config = SessionConfig {
         operation_timeout: Duration::from_secs(3_600),
         ..SessionConfig::new(servers.clone())
     };
-    config.channel.cluster = cluster;
+    config.channel.cluster = cluster.id;
     if let Ok(session) = Session::open(&env, config).await {
         if let Err(error) = user::take_new_root(&session).await {
             stderr::log(format_args!(
@@ -169,16 +154,16 @@ async fn report(
             ));
         }
         let _ = session.close().await;
-        chunk_servers::wait(&env, servers.clone(), chunks).await;
-        announce(format_args!("ready: the namespace is served at {text}"));
+        chunk_servers::wait(&env, cluster).await;
+        announce(format_args!("ready: the namespace is served at {}", cluster.addresses()));
     }
-    if let Some(place) = place {
+    if let Some(place) = &cluster.mount {
         while !place.is_mounted() {
             tokio::time::sleep(MOUNT_POLL_INTERVAL).await;
         }
         announce(format_args!("mounted at {}", place.path().display()));
     }
-    if has_console {
+    if cluster.console.is_some() {
         console::print_link(&env, servers).await;
     }
 }
@@ -411,6 +396,10 @@ impl Cluster {
         )))
     }
 
+    fn servers(&self) -> Vec<Address> {
+        self.voters.iter().map(|peer| peer.address.clone()).collect()
+    }
+
     fn addresses(&self) -> String {
         self.voters.iter().map(|peer| peer.address.as_str()).collect::<Vec<_>>().join(",")
     }
@@ -454,9 +443,9 @@ impl Cluster {
             ];
             self.server_spec(&program, "chunk", peer, &flags)
         });
-        let mount = self.mount.iter().map(|place| Ok(self.mount_spec(place, &program)));
+        let mount = self.mount.iter().map(|place| self.mount_spec(place, &program));
         let others = self.console_spec(&program).into_iter().chain(self.metalogger_spec(&program));
-        metadata.chain(chunks).chain(mount).chain(others.map(Ok)).collect()
+        Ok(metadata.chain(chunks).chain(mount).chain(others).collect())
     }
 
     /// Empty if the servers serve no HTTP.
@@ -465,19 +454,13 @@ impl Cluster {
     }
 
     /// Describes a server process, which exits when this process does.
-    fn server_spec(
-        &self,
-        program: &Path,
-        role: &str,
-        peer: &Peer,
-        flags: &[(&str, String)],
-    ) -> Result<ProcessSpec, CliError> {
+    fn server_spec(&self, program: &Path, role: &str, peer: &Peer, flags: &[(&str, String)]) -> ProcessSpec {
         let Peer { server, address } = peer;
         let directory = self.data.join(format!("{role}-{}", server.0));
         let mut arguments: Vec<OsString> =
             vec!["server".into(), role.into(), "--data".into(), directory.into()];
         let principal = if role == "meta" { Principal::meta(*server) } else { Principal::chunk(*server) };
-        arguments.extend(["--credential".into(), credentials::path(&self.data, &principal).into()]);
+        arguments.extend(self.credential_flag(&principal));
         // A cluster from before join tokens has none.
         if let Some(key) =
             Some(credentials::master_key(&self.data)).filter(|key| role == "meta" && key.exists())
@@ -494,9 +477,19 @@ impl Cluster {
                 arguments.extend([flag.into(), value.into()]);
             }
         }
-        let log = self.data.join(format!("{role}-{}.log", server.0));
-        let (name, program) = (format!("{role} server {}", server.0), program.to_owned());
-        Ok(ProcessSpec { name, program, arguments, log: Some(log), stop_first: false, optional: false })
+        let name = format!("{role} server {}", server.0);
+        ProcessSpec { name, ..self.spec(program, &format!("{role}-{}", server.0), arguments) }
+    }
+
+    /// A required process, whose log has its name.
+    fn spec(&self, program: &Path, name: &str, arguments: Vec<OsString>) -> ProcessSpec {
+        let log = Some(self.data.join(format!("{name}.log")));
+        let name = name.to_owned();
+        ProcessSpec { name, program: program.to_owned(), arguments, log, stop_first: false, optional: false }
+    }
+
+    fn credential_flag(&self, principal: &Principal) -> [OsString; 2] {
+        ["--credential".into(), credentials::path(&self.data, principal).into()]
     }
 
     fn mount_spec(&self, place: &MountPoint, program: &Path) -> ProcessSpec {
@@ -506,19 +499,12 @@ impl Cluster {
         if !id.is_empty() {
             options.extend(["--cluster", &id]);
         }
-        let credential =
-            ["--credential".into(), credentials::path(&self.data, &credentials::operator()).into()];
+        let credential = self.credential_flag(&credentials::operator());
         options.extend(
             self.write_behind.map(|is_on| if is_on { "--write-behind=on" } else { "--write-behind=off" }),
         );
         let options = options.into_iter().map(OsString::from).chain(credential);
-        ProcessSpec {
-            name: "mount".to_owned(),
-            program: program.to_owned(),
-            arguments: options.chain([place.path().into()]).collect(),
-            log: Some(self.data.join("mount.log")),
-            stop_first: true,
-            optional: true,
-        }
+        let arguments = options.chain([place.path().into()]).collect();
+        ProcessSpec { stop_first: true, optional: true, ..self.spec(program, "mount", arguments) }
     }
 }

@@ -1,9 +1,9 @@
 //! Waits for the chunk servers of a starting cluster. Until they report, files get fewer parts than their class asks
 //! for, and `status` does not know the new ones.
 
+use super::Cluster;
 use mooseng_admin::context::ClientSettings;
 use mooseng_admin::leader::Leader;
-use mooseng_core::env::Address;
 use mooseng_core::id::ServerId;
 use mooseng_machine::{RealEnv, stderr};
 use mooseng_net::proto::admin::LeaderReport;
@@ -16,8 +16,10 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 const CALL_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Returns when the leader has heard from all `awaited` servers. After 30 s, it logs the missing ones instead.
-pub(super) async fn wait(env: &RealEnv, servers: Vec<Address>, mut awaited: Vec<ServerId>) {
+/// Returns when the leader has heard from all chunk servers. After 30 s, it logs the missing ones instead.
+pub(super) async fn wait(env: &RealEnv, cluster: &Cluster) {
+    let servers = cluster.servers();
+    let mut awaited = Vec::from_iter(cluster.chunks.iter().map(|peer| peer.server));
     let leader = &mut Leader::new(env, ClientSettings { servers, timeout: CALL_MAX, credential: None });
     let poll = async {
         let hosts = leader.hosts().await.unwrap_or_default();

@@ -59,18 +59,10 @@ impl Cluster {
         );
         arguments.extend(self.console.as_ref()?.iter().map(OsString::from));
         arguments.extend(["--data".into(), self.data.join("console").into()]);
-        arguments
-            .extend(["--credential".into(), credentials::path(&self.data, &credentials::operator()).into()]);
+        arguments.extend(self.credential_flag(&credentials::operator()));
         if let Some(mount) = self.mount.as_ref().and_then(|mount| mount.path().to_str()) {
             arguments.push(format!("--bench-directory={mount}").into());
         }
-        Some(ProcessSpec {
-            name: "console".to_owned(),
-            program: program.to_owned(),
-            arguments,
-            log: Some(self.data.join("console.log")),
-            stop_first: true,
-            optional: true,
-        })
+        Some(ProcessSpec { stop_first: true, optional: true, ..self.spec(program, "console", arguments) })
     }
 }

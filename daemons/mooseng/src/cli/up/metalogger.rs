@@ -1,7 +1,7 @@
 //! The metalogger of a cluster on one computer.
 
+use super::Cluster;
 use super::supervisor::ProcessSpec;
-use super::{Cluster, credentials};
 use crate::settings::{SWITCH, SettingKey, key};
 use mooseng_core::identity::Principal;
 use std::ffi::OsString;
@@ -21,14 +21,8 @@ impl Cluster {
         let fixed = ["server", "metalogger", "--metadata", &servers, "--parent", &parent];
         let mut arguments = Vec::from(fixed.map(OsString::from));
         arguments.extend(["--data".into(), self.data.join("metalogger").into()]);
-        arguments.extend(["--credential".into(), credentials::path(&self.data, &principal()).into()]);
-        self.has_metalogger.then(|| ProcessSpec {
-            name: "metalogger".to_owned(),
-            program: program.to_owned(),
-            arguments,
-            log: Some(self.data.join("metalogger.log")),
-            stop_first: false,
-            optional: true,
-        })
+        arguments.extend(self.credential_flag(&principal()));
+        self.has_metalogger
+            .then(|| ProcessSpec { optional: true, ..self.spec(program, "metalogger", arguments) })
     }
 }

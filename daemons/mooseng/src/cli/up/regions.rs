@@ -9,7 +9,7 @@ pub(in crate::cli) use control::{ask_wan, find_region};
 use super::claim::{self, Port};
 use super::formed::{self, failure_at};
 use super::supervisor::{ProcessSpec, Supervisor, SupervisorConfig};
-use super::{Cluster, NO_MOUNT, check_ports, console, credentials};
+use super::{Cluster, NO_MOUNT, check_ports, console};
 use crate::cli::failure::CliError;
 use crate::cli::meta::metadata_budget;
 use crate::cli::output::announce;
@@ -153,10 +153,6 @@ impl Region {
         }
     }
 
-    fn servers(&self) -> Vec<Address> {
-        self.cluster.voters.iter().map(|peer| peer.address.clone()).collect()
-    }
-
     fn process_specs(&self, routes: &str) -> Result<Vec<ProcessSpec>, CliError> {
         let mut specs = self.cluster.process_specs()?;
         let program = specs[0].program.clone();
@@ -176,16 +172,9 @@ impl Region {
                 &parent,
             ];
             let mut arguments = Vec::from(flags.map(OsString::from));
-            arguments
-                .extend(["--credential".into(), credentials::path(&self.cluster.data, principal).into()]);
-            specs.push(ProcessSpec {
-                name: format!("gateway {}", principal.name()),
-                program: program.clone(),
-                arguments,
-                log: Some(self.cluster.data.join(format!("gateway-{}.log", principal.name()))),
-                stop_first: false,
-                optional: false,
-            });
+            arguments.extend(self.cluster.credential_flag(principal));
+            let spec = self.cluster.spec(&program, &format!("gateway-{}", principal.name()), arguments);
+            specs.push(ProcessSpec { name: format!("gateway {}", principal.name()), ..spec });
         }
         specs.iter_mut().for_each(|spec| spec.name.insert_str(0, &process_prefix(&self.name)));
         Ok(specs)

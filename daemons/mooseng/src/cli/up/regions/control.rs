@@ -80,12 +80,12 @@ impl Wan {
                 let direction = Arc::new(Direction::new(name, &other.name));
                 wan.directions.insert((name.clone(), other.name.clone()), direction);
             }
-            for server in region.servers() {
+            for server in region.cluster.servers() {
                 let failed =
                     |error: io::Error| CliError::Other(format!("{server}: {error}; choose another --port"));
                 wan.listeners.push(listen(&server).map_err(failed)?);
             }
-            let servers = region.servers().iter().map(Address::to_string).collect();
+            let servers = region.cluster.servers().iter().map(Address::to_string).collect();
             wan.regions.push(LocalRegion { name: name.clone(), servers, running: true });
         }
         Ok(wan)

@@ -54,7 +54,7 @@ pub(super) async fn report(data: &Path, regions: &[Region]) {
     }
     announce("ready: see `mooseng volume ls`; commands go to r1, or to their --region");
     if regions[0].cluster.console.is_some() {
-        console::print_link(&sessions[0].admin.env, regions[0].servers()).await;
+        console::print_link(&sessions[0].admin.env, regions[0].cluster.servers()).await;
     }
 }
 
@@ -75,13 +75,12 @@ async fn open(region: &Region) -> Result<Namespace, CliError> {
     let cluster = &region.cluster;
     let env = RealEnv::without_disk()?;
     credential::adopt(&env, &credentials::path(&cluster.data, &credentials::operator()))?;
-    let mut config = SessionConfig { operation_timeout: STEP_MAX, ..SessionConfig::new(region.servers()) };
+    let mut config = SessionConfig { operation_timeout: STEP_MAX, ..SessionConfig::new(cluster.servers()) };
     config.channel.cluster = cluster.id;
     let session = Session::open(&env, config).await?;
     user::take_new_root(&session).await.map_err(|error| failed(format!("the root directory: {error}")))?;
-    chunk_servers::wait(&env, region.servers(), cluster.chunks.iter().map(|peer| peer.server).collect())
-        .await;
-    let settings = ClientSettings { servers: region.servers(), timeout: STEP_MAX, credential: None };
+    chunk_servers::wait(&env, cluster).await;
+    let settings = ClientSettings { servers: cluster.servers(), timeout: STEP_MAX, credential: None };
     Ok(Namespace { session, admin: Admin::new(env, settings, Surface::Text) })
 }
 
