@@ -1,6 +1,6 @@
 //! The storage classes with the data in each stage, and what holds them up.
 
-use crate::pools::{Pool, pools};
+use crate::pools::{PoolUse, pools};
 use crate::verdict::Level;
 use crate::words::{count, human_size, long_duration};
 use mooseng_core::class::{ClassDefinition, Classes, FileClass, SliceFormat, Stage};
@@ -15,45 +15,50 @@ pub use mooseng_meta_state::check_file_class;
 /// Rewrites without progress for this long are a warning.
 const STALL_MS_MAX: u64 = 3_600_000;
 
-pub struct ClassSummary {
-    pub class: FileClass,
+#[derive(Clone, Serialize, ToSchema)]
+pub struct Class {
+    #[serde(skip)]
+    class: FileClass,
+    #[serde(skip)]
+    definition: Option<ClassDefinition>,
     pub name: String,
-    /// `None` for a class such as `copies=2`.
-    pub definition: Option<ClassDefinition>,
-    pub stages: Vec<StageSummary>,
+    /// `write` or `read`. Null for a class without a definition, such as `copies=2`.
+    pub age_from: Option<String>,
+    pub key: Option<String>,
+    pub stages: Vec<ClassStage>,
     /// The size of the parts outside their pool.
     pub misplaced_bytes: u64,
 }
 
-#[derive(Clone, Copy, Default)]
-pub struct StageSummary {
-    /// `None` if only an earlier definition had this stage.
-    pub stage: Option<Stage>,
-    /// Before and after compression, without redundancy.
+#[derive(Clone, Default, Serialize, ToSchema)]
+pub struct ClassStage {
+    /// Null if only an earlier definition had it.
+    pub stage: Option<String>,
+    /// Before compression, and without redundancy.
     pub bytes: u64,
+    /// After compression.
     pub stored_bytes: u64,
     /// Those of `bytes` that wait for a rewrite.
     pub due_bytes: u64,
 }
 
-impl ClassSummary {
+impl Class {
     fn new(classes: &Classes, class: FileClass, report: &LeaderReport) -> Self {
         let definition = classes.definition(class).cloned();
         let plain =
             class.plain().map(|redundancy| Stage { redundancy: Some(redundancy), ..Stage::default() });
         let stages = definition.iter().flat_map(|definition| &definition.stages).copied().chain(plain);
         let stages =
-            stages.map(|stage| StageSummary { stage: Some(stage), ..StageSummary::default() }).collect();
-        let misplaced_bytes = report.misplaced.get(&class.to_raw()).copied().unwrap_or(0);
-        Self { class, name: classes.name_of(class), definition, stages, misplaced_bytes }
-    }
-
-    pub fn since(&self) -> Option<String> {
-        self.definition.as_ref().map(|definition| definition.since.to_string())
-    }
-
-    pub fn key(&self) -> Option<String> {
-        self.definition.as_ref()?.key.as_ref().map(ToString::to_string)
+            stages.map(|stage| ClassStage { stage: Some(stage.to_string()), ..ClassStage::default() });
+        Self {
+            class,
+            name: classes.name_of(class),
+            age_from: definition.as_ref().map(|definition| definition.since.to_string()),
+            key: definition.as_ref().and_then(|definition| Some(definition.key.as_ref()?.to_string())),
+            stages: stages.collect(),
+            misplaced_bytes: report.misplaced.get(&class.to_raw()).copied().unwrap_or(0),
+            definition,
+        }
     }
 }
 
@@ -62,9 +67,9 @@ pub fn definitions(report: &LeaderReport) -> Classes {
 }
 
 /// All named classes, that of the root directory, and the others that have data. Sorted by name.
-pub fn summaries(report: &LeaderReport) -> Vec<ClassSummary> {
+pub fn summaries(report: &LeaderReport) -> Vec<Class> {
     let classes = definitions(report);
-    let new = |class| ClassSummary::new(&classes, class, report);
+    let new = |class| Class::new(&classes, class, report);
     let listed = classes
         .0
         .keys()
@@ -74,7 +79,7 @@ pub fn summaries(report: &LeaderReport) -> Vec<ClassSummary> {
     for usage in report.formats.iter().filter(|usage| usage.slices > 0) {
         let Some(SliceFormat { class, stage, .. }) = SliceFormat::from_raw(usage.format) else { continue };
         let stages = &mut all.entry(class).or_insert_with(|| new(class)).stages;
-        stages.resize(stages.len().max(usize::from(stage) + 1), StageSummary::default());
+        stages.resize(stages.len().max(usize::from(stage) + 1), ClassStage::default());
         let sum = &mut stages[usize::from(stage)];
         sum.bytes = sum.bytes.saturating_add(usage.plain_bytes);
         sum.stored_bytes = sum.stored_bytes.saturating_add(usage.stored_bytes);
@@ -86,7 +91,7 @@ pub fn summaries(report: &LeaderReport) -> Vec<ClassSummary> {
 }
 
 /// `None` while the sums lack the share of a group.
-pub fn complete_summaries(report: &LeaderReport) -> Option<Vec<ClassSummary>> {
+pub fn complete_summaries(report: &LeaderReport) -> Option<Vec<Class>> {
     report.silent_groups.is_empty().then(|| summaries(report))
 }
 
@@ -115,7 +120,7 @@ pub fn shortages(report: &LeaderReport) -> Vec<(Level, String)> {
             // Such a class may lack data just because its writes fail.
             let fails =
                 stage.after.is_zero() && stage.redundancy.is_some_and(|redundancy| redundancy.strict());
-            let pool = pools.get(&stage.pool).copied().unwrap_or_default();
+            let pool = pools.get(&stage.pool).cloned().unwrap_or_default();
             if is_of_root || has_data || fails {
                 let level = if fails && is_of_root { Level::Error } else { Level::Warning };
                 lines.extend(shortage(&summary.name, stage, pool).map(|line| (level, line)));
@@ -125,11 +130,11 @@ pub fn shortages(report: &LeaderReport) -> Vec<(Level, String)> {
     lines
 }
 
-fn shortage(class: &str, stage: &Stage, pool: Pool) -> Option<String> {
+fn shortage(class: &str, stage: &Stage, pool: PoolUse) -> Option<String> {
     let redundancy = stage.redundancy?;
     let needed = u64::from(redundancy.parts());
     // Writes without a pool have a verdict of their own.
-    if pool.writable >= needed || stage.pool.is_none() && stage.after.is_zero() {
+    if pool.writable_disks >= needed || stage.pool.is_none() && stage.after.is_zero() {
         return None;
     }
     let consequence = match stage.after.is_zero() {
@@ -138,11 +143,11 @@ fn shortage(class: &str, stage: &Stage, pool: Pool) -> Option<String> {
         false => format!("data of {class} stay in an earlier stage"),
     };
     let name = stage.pool.map_or("the cluster".to_owned(), |label| format!("pool {label}"));
-    let (state, remedy) = if pool.working >= needed {
+    let (state, remedy) = if pool.working_disks >= needed {
         ("is full".to_owned(), "add disks, remove files")
     } else {
         (
-            format!("has only {} for {redundancy}", count(pool.working, "working disk")),
+            format!("has only {} for {redundancy}", count(pool.working_disks, "working disk")),
             "start, add or label disks",
         )
     };
@@ -162,46 +167,6 @@ pub fn warnings(report: &LeaderReport) -> Vec<(Level, String)> {
         lines.push((Level::Warning, line));
     }
     lines
-}
-
-#[derive(Clone, Serialize, ToSchema)]
-pub struct Class {
-    name: String,
-    /// `write` or `read`. Null for a class without a definition, such as `copies=2`.
-    age_from: Option<String>,
-    key: Option<String>,
-    stages: Vec<ClassStage>,
-    /// The size of the parts outside their pool.
-    misplaced_bytes: u64,
-}
-
-#[derive(Clone, Serialize, ToSchema)]
-pub struct ClassStage {
-    /// Null if only an earlier definition had it.
-    stage: Option<String>,
-    /// Before compression, and without redundancy.
-    bytes: u64,
-    /// After compression.
-    stored_bytes: u64,
-    /// Those of `bytes` that wait for a rewrite.
-    due_bytes: u64,
-}
-
-pub fn list(summaries: Vec<ClassSummary>) -> Vec<Class> {
-    let stage = |StageSummary { stage, bytes, stored_bytes, due_bytes }| ClassStage {
-        stage: stage.map(|stage| stage.to_string()),
-        bytes,
-        stored_bytes,
-        due_bytes,
-    };
-    let class = |summary: ClassSummary| Class {
-        age_from: summary.since(),
-        key: summary.key(),
-        name: summary.name,
-        stages: summary.stages.into_iter().map(stage).collect(),
-        misplaced_bytes: summary.misplaced_bytes,
-    };
-    summaries.into_iter().map(class).collect()
 }
 
 #[cfg(test)]

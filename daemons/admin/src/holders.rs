@@ -2,7 +2,7 @@
 
 use crate::call;
 use crate::paths::{Links, Paths, paths_of};
-use crate::words::{or_dash, silent_groups, table};
+use crate::words::{or_dash, present, silent_groups, table};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::path_text;
 use mooseng_net::hosts::{LeaderError, LeaderRoute};
@@ -12,13 +12,6 @@ use mooseng_net::proto::namespace::{FileLock, LockKind};
 use mooseng_net::rpc::Code;
 use serde::Serialize;
 use utoipa::ToSchema;
-
-pub struct Holders {
-    holdings: Vec<Holding>,
-    paths: Paths,
-    /// What the list may lack.
-    warnings: Vec<String>,
-}
 
 async fn list(leader: &mut LeaderRoute, subject: Subject) -> Result<ListHoldingsReply, LeaderError> {
     call!(leader, AdminClient::list_holdings, ListHoldingsRequest { subject: Some(subject) })
@@ -32,7 +25,7 @@ pub async fn find_inode(leader: &mut LeaderRoute, path: Vec<u8>) -> Result<Optio
     }
 }
 
-impl Holders {
+impl Holdings {
     pub async fn fetch(leader: &mut LeaderRoute, subject: Subject) -> Result<Self, LeaderError> {
         let reply = list(leader, subject).await?;
         let mut warnings = Vec::from_iter(silent_groups(&reply.silent_groups));
@@ -47,26 +40,19 @@ impl Holders {
             warnings.push(format!("the paths are unknown: {error}"));
             Paths::new()
         });
-        Ok(Self { holdings: reply.holdings, paths, warnings })
-    }
-
-    fn path(&self, holding: &Holding) -> Option<&[u8]> {
-        Some(self.paths.get(&holding.inode)?.first()?)
-    }
-
-    fn is_removed(&self, holding: &Holding) -> bool {
-        self.paths.get(&holding.inode).is_some_and(Vec::is_empty)
+        let holdings = reply.holdings.iter().map(|holding| ListedHolding::of(holding, &paths)).collect();
+        Ok(Self { holdings, warnings })
     }
 
     /// A table, or else the line `none`.
     pub fn lines(&self, none: &str) -> Vec<String> {
         let rows = self.holdings.iter().map(|holding| {
-            let file = match self.path(holding) {
-                Some(path) => path_text(path),
-                None if self.is_removed(holding) => format!("inode {} (removed)", holding.inode),
+            let file = match &holding.path {
+                Some(path) => path.clone(),
+                None if holding.removed => format!("inode {} (removed)", holding.inode),
                 None => format!("inode {}", holding.inode),
             };
-            [holding.session.to_string(), or_dash(client(holding)), state(holding), file]
+            [holding.session.clone(), or_dash(holding.client.as_ref()), holding.state.clone(), file]
         });
         let mut lines = match self.holdings.is_empty() {
             true => vec![none.to_owned()],
@@ -75,12 +61,16 @@ impl Holders {
         lines.extend(self.warnings.iter().map(|warning| format!("warning: {warning}")));
         lines
     }
+}
 
-    pub fn reply(&self) -> Holdings {
-        let holdings = self.holdings.iter().map(|holding| ListedHolding {
+impl ListedHolding {
+    fn of(holding: &Holding, paths: &Paths) -> Self {
+        let paths = paths.get(&holding.inode);
+        let client = holding.region.map(|region| format!("in another region (number {region})"));
+        Self {
             session: holding.session.to_string(),
             region: holding.region,
-            client: client(holding),
+            client: client.or_else(|| present(&holding.client)),
             kind: holding.kind().as_str_name().trim_start_matches("HOLDING_KIND_").to_lowercase(),
             state: state(holding),
             recalled: holding.recalled,
@@ -92,17 +82,9 @@ impl Holders {
                 process: lock.pid,
             }),
             inode: holding.inode.to_string(),
-            path: self.path(holding).map(path_text),
-            removed: self.is_removed(holding),
-        });
-        Holdings { holdings: holdings.collect(), warnings: self.warnings.clone() }
-    }
-}
-
-fn client(holding: &Holding) -> Option<String> {
-    match holding.region {
-        Some(region) => Some(format!("in another region (number {region})")),
-        None => (!holding.client.is_empty()).then(|| holding.client.clone()),
+            path: paths.and_then(|paths| paths.first()).map(|path| path_text(path)),
+            removed: paths.is_some_and(Vec::is_empty),
+        }
     }
 }
 

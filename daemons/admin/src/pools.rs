@@ -9,19 +9,20 @@ use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use utoipa::ToSchema;
 
-#[derive(Clone, Copy, Default)]
-pub struct Pool {
-    /// Without lost disks. Disks on one file system count once.
+#[derive(Clone, Default, Serialize, ToSchema)]
+pub struct PoolUse {
+    pub label: String,
+    // Without lost disks. Disks on one file system count once.
     pub total_bytes: u64,
     pub used_bytes: u64,
-    /// The disks that are alive and not draining, and those of them that have space.
-    pub working: u64,
-    pub writable: u64,
+    // The disks that are alive and not draining, and those of them that have space.
+    pub working_disks: u64,
+    pub writable_disks: u64,
 }
 
 /// `None` is the pool of all disks.
-pub fn pools(report: &LeaderReport) -> BTreeMap<Option<Label>, Pool> {
-    let mut pools = BTreeMap::<Option<Label>, Pool>::new();
+pub fn pools(report: &LeaderReport) -> BTreeMap<Option<Label>, PoolUse> {
+    let mut pools = BTreeMap::<Option<Label>, PoolUse>::new();
     let mut counted = BTreeSet::new();
     for disk in &report.chunk_servers {
         // A new leader has not heard of it yet.
@@ -30,8 +31,8 @@ pub fn pools(report: &LeaderReport) -> BTreeMap<Option<Label>, Pool> {
         let file_system = (disk.disk, (disk.disk == 0).then_some(disk.server));
         for label in kind_of(disk).pools(labels_of(disk)) {
             let pool = pools.entry(label).or_default();
-            pool.working += u64::from(is_working);
-            pool.writable += u64::from(is_working && (is_unknown || disk.free >= FREE_BYTES_MIN));
+            pool.working_disks += u64::from(is_working);
+            pool.writable_disks += u64::from(is_working && (is_unknown || disk.free >= FREE_BYTES_MIN));
             if disk.liveness() != ChunkServerLiveness::Lost && counted.insert((label, file_system)) {
                 pool.total_bytes = pool.total_bytes.saturating_add(disk.total);
                 pool.used_bytes = pool.used_bytes.saturating_add(disk.total.saturating_sub(disk.free));
@@ -41,27 +42,9 @@ pub fn pools(report: &LeaderReport) -> BTreeMap<Option<Label>, Pool> {
     pools
 }
 
-pub fn labelled(report: &LeaderReport) -> Vec<(String, Pool)> {
-    pools(report).into_iter().filter_map(|(label, pool)| Some((label?.to_string(), pool))).collect()
-}
-
-#[derive(Clone, Serialize, ToSchema)]
-pub struct PoolUse {
-    label: String,
-    total_bytes: u64,
-    used_bytes: u64,
-    working_disks: u64,
-    writable_disks: u64,
-}
-
-impl PoolUse {
-    pub fn of((label, pool): (String, Pool)) -> Self {
-        Self {
-            label,
-            total_bytes: pool.total_bytes,
-            used_bytes: pool.used_bytes,
-            working_disks: pool.working,
-            writable_disks: pool.writable,
-        }
-    }
+pub fn labelled(report: &LeaderReport) -> Vec<PoolUse> {
+    pools(report)
+        .into_iter()
+        .filter_map(|(label, pool)| Some(PoolUse { label: label?.to_string(), ..pool }))
+        .collect()
 }

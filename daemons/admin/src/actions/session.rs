@@ -6,7 +6,7 @@ use crate::call;
 use crate::consent::Consent;
 use crate::context::{Admin, Surface};
 use crate::error::{AdminError, Result};
-use crate::holders::{Holders, Holdings, Subject};
+use crate::holders::{Holdings, Subject};
 use crate::leader::Leader;
 use crate::words::{human_duration, or_dash, present, silent_groups, table};
 use clap::{Args, value_parser};
@@ -40,13 +40,10 @@ pub(crate) async fn show(admin: &Admin, options: SessionShow) -> Result<Outcome<
     let mut leader = admin.leader();
     let mut listed = list(&mut leader, admin.surface).await?;
     listed.retain(|status| status.session == options.session);
-    let holders = Holders::fetch(leader.route(), Subject::Session(options.session)).await?;
-    let reply = SessionHoldings { session: listed.first().map(ListedSession::of), holdings: holders.reply() };
-    Ok(Outcome::new(
-        reply,
-        [lines(&listed), vec![String::new()], holders.lines("it has nothing open, locked or delegated")]
-            .concat(),
-    ))
+    let holdings = Holdings::fetch(leader.route(), Subject::Session(options.session)).await?;
+    let held = holdings.lines("it has nothing open, locked or delegated");
+    let reply = SessionHoldings { session: listed.first().map(ListedSession::of), holdings };
+    Ok(Outcome::new(reply, [lines(&listed), vec![String::new()], held].concat()))
 }
 
 /// End a session as soon as its leases have expired, and release its locks and open files

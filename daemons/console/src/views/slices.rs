@@ -85,7 +85,7 @@ pub(crate) fn of(report: &LeaderReport) -> Slices {
         bytes: total(report.bytes),
         dead_bytes: total(report.bytes_dead),
         kinds: kinds.collect(),
-        classes: classes::complete_summaries(report).map(classes::list),
+        classes: classes::complete_summaries(report),
         buckets: mooseng_admin::buckets::list(report),
         class_warnings: mooseng_admin::classes::warnings(report).into_iter().map(|(_, text)| text).collect(),
         backup_ms: backup.filter(|backup| backup.index != 0).map(|backup| backup.time / 1_000_000),

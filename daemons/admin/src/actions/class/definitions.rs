@@ -1,7 +1,7 @@
 //! `mooseng class create` and `ls`.
 
 use crate::action::{Done, Outcome, done};
-use crate::classes::{Class, ClassSummary, ratio, summaries};
+use crate::classes::{Class, ratio, summaries};
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
 use crate::words::{human_size, or_dash, silent_groups, table};
@@ -60,7 +60,7 @@ pub(crate) async fn ls(admin: &Admin, _: ClassLs) -> Result<Outcome<ClassList>> 
         ["CLASS", "STAGE", "SIZE", "RATIO", "DUE", "MISPLACED", "AGE FROM", "KEY"],
         all.iter().flat_map(rows),
     );
-    Ok(Outcome::new(ClassList { classes: crate::classes::list(all) }, lines))
+    Ok(Outcome::new(ClassList { classes: all }, lines))
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -76,19 +76,19 @@ fn arguments(definition: &ClassDefinition) -> String {
 }
 
 /// What concerns the whole class is in its first row.
-fn rows(class: &ClassSummary) -> impl Iterator<Item = [String; 8]> {
+fn rows(class: &Class) -> impl Iterator<Item = [String; 8]> {
     let unless_zero = |bytes: u64| or_dash((bytes > 0).then(|| human_size(bytes)));
     class.stages.iter().enumerate().map(move |(position, summary)| {
         let once = |text: String| if position == 0 { text } else { String::new() };
         [
             once(class.name.clone()),
-            summary.stage.map_or("(no longer defined)".to_owned(), |stage| stage.to_string()),
+            summary.stage.as_deref().unwrap_or("(no longer defined)").to_owned(),
             human_size(summary.bytes),
             or_dash(ratio(summary.bytes, summary.stored_bytes)),
             unless_zero(summary.due_bytes),
             once(unless_zero(class.misplaced_bytes)),
-            once(or_dash(class.since())),
-            once(or_dash(class.key())),
+            once(or_dash(class.age_from.as_ref())),
+            once(or_dash(class.key.as_ref())),
         ]
     })
 }

@@ -3,7 +3,7 @@
 use crate::action::Outcome;
 use crate::context::Admin;
 use crate::error::Result;
-use crate::holders::{Holders, Holdings, Subject};
+use crate::holders::{Holdings, Subject};
 use crate::path::NsPath;
 use clap::Args;
 
@@ -16,6 +16,7 @@ pub struct FileHolders {
 
 pub(crate) async fn holders(admin: &Admin, options: FileHolders) -> Result<Outcome<Holdings>> {
     let holders =
-        Holders::fetch(admin.leader().route(), Subject::Path(options.path.to_bytes().into())).await?;
-    Ok(Outcome::new(holders.reply(), holders.lines("no client has it open, locked or cached")))
+        Holdings::fetch(admin.leader().route(), Subject::Path(options.path.to_bytes().into())).await?;
+    let lines = holders.lines("no client has it open, locked or cached");
+    Ok(Outcome::new(holders, lines))
 }

@@ -4,7 +4,7 @@ use super::find::FoundFile;
 use crate::action::{Outcome, Stream};
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
-use crate::holders::{Holders, Subject};
+use crate::holders::{Holdings, Subject};
 use crate::paths::{Links, Paths, files_of, paths_of};
 use crate::words::escaped;
 use mooseng_core::id::{IdKind, InodeId, SliceId, Slot};
@@ -103,13 +103,10 @@ pub(super) async fn run(admin: &Admin, id: Id) -> Result<Outcome<Stream<FoundFil
             found.push(admin, file(Some(path), None), line.as_bytes())?;
         }
         if paths.is_empty() {
-            let holders = Holders::fetch(leader.route(), Subject::Inode(inode)).await?;
+            let holders = Holdings::fetch(leader.route(), Subject::Inode(inode)).await?;
             let lines = holders.lines("no client of this region has it open").join("\n");
-            found.push(
-                admin,
-                file(None, Some(holders.reply())),
-                format!("{}\n{lines}\n", without_path(inode)).as_bytes(),
-            )?;
+            let text = format!("{}\n{lines}\n", without_path(inode));
+            found.push(admin, file(None, Some(holders)), text.as_bytes())?;
         }
     }
     Ok(found.finish())

@@ -1,21 +1,21 @@
 //! The leader's metrics of storage classes and pools.
 
-use mooseng_admin::classes::{StageSummary, complete_summaries, shortages};
-use mooseng_admin::pools::{Pool, labelled};
+use mooseng_admin::classes::{ClassStage, complete_summaries, shortages};
+use mooseng_admin::pools::{PoolUse, labelled};
 use mooseng_api::http::Metrics;
 use mooseng_net::proto::admin::LeaderReport;
 
 type Gauge<T> = (&'static str, fn(&T) -> u64);
 
-const OF_STAGES: [Gauge<StageSummary>; 3] = [
+const OF_STAGES: [Gauge<ClassStage>; 3] = [
     ("mooseng_class_bytes", |stage| stage.bytes),
     ("mooseng_class_stored_bytes", |stage| stage.stored_bytes),
     ("mooseng_class_due_bytes", |stage| stage.due_bytes),
 ];
-const OF_POOLS: [Gauge<Pool>; 3] = [
+const OF_POOLS: [Gauge<PoolUse>; 3] = [
     ("mooseng_pool_bytes", |pool| pool.total_bytes),
     ("mooseng_pool_used_bytes", |pool| pool.used_bytes),
-    ("mooseng_pool_writable_disks", |pool| pool.writable),
+    ("mooseng_pool_writable_disks", |pool| pool.writable_disks),
 ];
 
 pub(super) fn add_metrics(metrics: &mut Metrics, report: &LeaderReport) {
@@ -30,11 +30,7 @@ pub(super) fn add_metrics(metrics: &mut Metrics, report: &LeaderReport) {
     metrics.add("mooseng_class_misplaced_bytes", "gauge", misplaced);
     let pools = labelled(report);
     for (name, get) in OF_POOLS {
-        metrics.add(
-            name,
-            "gauge",
-            pools.iter().map(|(label, pool)| (vec![("pool", label.clone())], get(pool))),
-        );
+        metrics.add(name, "gauge", pools.iter().map(|pool| (vec![("pool", pool.label.clone())], get(pool))));
     }
     metrics.gauge("mooseng_cluster_stages_short_of_disks", [shortages(report).len() as u64]);
     metrics.gauge("mooseng_cluster_rewrites_stalled_seconds", [report.rewrites_stalled_ms / 1_000]);
