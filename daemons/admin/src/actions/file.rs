@@ -81,9 +81,24 @@ impl FileInfo {
         let listed = namespace.session.chunk_servers().await?;
         let buckets = listed.buckets;
         let servers = listed.servers.into_iter().map(|status| (ServerId(status.server), status)).collect();
-        let (extents, slices) = (Vec::new(), BTreeMap::new());
         let class_name = namespace.class_name(attr.class).await?;
-        let mut info = Self {
+        let mut extents = Vec::new();
+        let mut slices = BTreeMap::new();
+        let mut offset = 0;
+        while offset < attr.size {
+            match namespace
+                .query(path, Query::Map { inode: attr.inode, offset, length: attr.size - offset })
+                .await?
+            {
+                Answer::Map { extents: more, slices: used, end, .. } if end > offset => {
+                    extents.extend(more);
+                    slices.extend(used.into_iter().map(|slice| (slice.slice, slice)));
+                    offset = end;
+                }
+                other => return Err(unexpected_reply(&other)),
+            }
+        }
+        Ok(Self {
             path: path.to_string(),
             attr,
             class_name,
@@ -92,20 +107,7 @@ impl FileInfo {
             servers,
             buckets,
             damaged: None,
-        };
-        let mut offset = 0;
-        while offset < info.attr.size {
-            let (inode, length) = (info.attr.inode, info.attr.size - offset);
-            match namespace.query(path, Query::Map { inode, offset, length }).await? {
-                Answer::Map { extents, slices, end, .. } if end > offset => {
-                    info.extents.extend(extents);
-                    info.slices.extend(slices.into_iter().map(|slice| (slice.slice, slice)));
-                    offset = end;
-                }
-                other => return Err(unexpected_reply(&other)),
-            }
-        }
-        Ok(info)
+        })
     }
 
     async fn fetch_damage(&mut self, leader: &mut Leader) -> Result<()> {

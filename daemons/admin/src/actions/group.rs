@@ -99,12 +99,32 @@ pub struct GroupRm {
     group: u64,
 }
 
-pub(crate) async fn rm(admin: &Admin, options: GroupRm) -> Result<Outcome<RemovedGroup>> {
-    remove(admin, options.group).await?;
-    Ok(Outcome::line(
-        RemovedGroup { group: options.group, removed: true },
-        format_args!("removed group {}", options.group),
-    ))
+/// Waits for as long as the removal makes progress.
+pub(crate) async fn rm(admin: &Admin, GroupRm { group }: GroupRm) -> Result<Outcome<RemovedGroup>> {
+    let Admin { env, settings, .. } = admin;
+    let timeout = settings.timeout + SESSIONS_WAIT;
+    let mut leader = admin.leader();
+    let mut progress_at = env.clock().now();
+    let mut slots = u32::MAX;
+    loop {
+        let reply = call!(leader, LayoutClient::remove_group, RemoveGroupRequest { group })?;
+        if reply.removed {
+            let line = format!("removed group {group}");
+            return Ok(Outcome::line(RemovedGroup { group, removed: true }, line));
+        }
+        if reply.slots < std::mem::replace(&mut slots, reply.slots) {
+            progress_at = env.clock().now();
+        } else if env.clock().now() >= progress_at + timeout {
+            let obstacle = match reply.awaited_sessions.first() {
+                Some(session) => {
+                    format!("session {session} has not left it; see `mooseng cluster session ls`")
+                }
+                None => format!("it has {slots} slots left; see `mooseng status` and the leader's log"),
+            };
+            return Err(AdminError::Other(format!("the removal of group {group} goes on, but {obstacle}")));
+        }
+        sleep(env, POLL_PAUSE).await;
+    }
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -156,7 +176,17 @@ pub struct GroupLead {
 }
 
 pub(crate) async fn lead(admin: &Admin, GroupLead { group, to }: GroupLead) -> Result<Outcome<GroupLeader>> {
-    move_leader(admin, MoveLeaderRequest { group, server: to }).await?;
+    let end = admin.env.clock().now() + admin.settings.timeout;
+    let mut leader = admin.leader();
+    loop {
+        match call!(leader, LayoutClient::move_leader, MoveLeaderRequest { group, server: to })?.leader {
+            server if server == to => break,
+            server if admin.env.clock().now() >= end => {
+                return Err(AdminError::Other(format!("server {server} still leads; see `mooseng status`")));
+            }
+            _ => sleep(&admin.env, POLL_PAUSE).await,
+        }
+    }
     Ok(Outcome::line(GroupLeader { group, leader: to }, format_args!("server {to} leads group {group}")))
 }
 
@@ -198,33 +228,6 @@ async fn add(admin: &Admin, count: u64) -> Result<Vec<u64>> {
     Ok(added)
 }
 
-/// Waits for as long as the removal makes progress.
-async fn remove(admin: &Admin, group: u64) -> Result<()> {
-    let Admin { env, settings, .. } = admin;
-    let timeout = settings.timeout + SESSIONS_WAIT;
-    let mut leader = admin.leader();
-    let mut progress_at = env.clock().now();
-    let mut slots = u32::MAX;
-    loop {
-        let reply = call!(leader, LayoutClient::remove_group, RemoveGroupRequest { group })?;
-        if reply.removed {
-            return Ok(());
-        }
-        if reply.slots < std::mem::replace(&mut slots, reply.slots) {
-            progress_at = env.clock().now();
-        } else if env.clock().now() >= progress_at + timeout {
-            let obstacle = match reply.awaited_sessions.first() {
-                Some(session) => {
-                    format!("session {session} has not left it; see `mooseng cluster session ls`")
-                }
-                None => format!("it has {slots} slots left; see `mooseng status` and the leader's log"),
-            };
-            return Err(AdminError::Other(format!("the removal of group {group} goes on, but {obstacle}")));
-        }
-        sleep(env, POLL_PAUSE).await;
-    }
-}
-
 async fn pin(admin: &Admin, request: &PlaceGroupRequest) -> Result<()> {
     let Admin { env, settings, .. } = admin;
     let (group, end, mut leader) = (request.group, env.clock().now() + settings.timeout, admin.leader());
@@ -251,20 +254,6 @@ async fn pin(admin: &Admin, request: &PlaceGroupRequest) -> Result<()> {
             )
         }
     }))
-}
-
-async fn move_leader(admin: &Admin, request: MoveLeaderRequest) -> Result<()> {
-    let Admin { env, settings, .. } = admin;
-    let (end, mut leader) = (env.clock().now() + settings.timeout, admin.leader());
-    loop {
-        match call!(leader, LayoutClient::move_leader, request)?.leader {
-            server if server == request.server => return Ok(()),
-            server if env.clock().now() >= end => {
-                return Err(AdminError::Other(format!("server {server} still leads; see `mooseng status`")));
-            }
-            _ => sleep(env, POLL_PAUSE).await,
-        }
-    }
 }
 
 fn row(group: &GroupSummary) -> [String; 9] {

@@ -93,7 +93,7 @@ pub(super) fn command() -> Command {
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, subcommand) = parse_subcommand(matches)?;
-    with_namespace(settings, async |namespace| Shell(namespace).execute(subcommand).await)
+    with_namespace(settings, async |namespace| execute(namespace, subcommand).await)
 }
 
 /// Runs a subcommand in a new session.
@@ -108,116 +108,117 @@ pub(super) fn with_namespace<T>(
     })
 }
 
-struct Shell<'a>(&'a Namespace);
-
-impl Shell<'_> {
-    async fn execute(&self, subcommand: NsCommand) -> Result<(), CliError> {
-        match subcommand {
-            NsCommand::Ls { path, long, json } => return self.list(&path, long, json).await,
-            NsCommand::Stat { path, json } => {
-                let attr = self.0.find(&path).await?;
-                let class = self.0.class_name(attr.class).await?;
-                print_line(if json {
-                    to_json(&show::Attributes::of(&attr, class)).to_string()
-                } else {
-                    show::attr_lines(&attr, &class)
-                })?;
-            }
-            NsCommand::Mkdir { path, parents: true, mode } => {
-                let above = path.names().len() - self.0.below_export(&path)?.len();
-                for path in path.prefixes().skip(above) {
-                    match self.create(&path, mode, FileKind::Directory).await {
-                        Err(CliError::Admin(AdminError::Refused { refusal: Refusal::Exists, .. })) => {}
-                        other => other?,
-                    }
-                }
-                self.0.find_directory(&path).await?;
-            }
-            NsCommand::Mkdir { path, mode, .. } => self.create(&path, mode, FileKind::Directory).await?,
-            NsCommand::Create { path, mode } => self.create(&path, mode, FileKind::Regular).await?,
-            NsCommand::Rm { path } => {
-                let (parent, name) = self.0.find_parent(&path).await?;
-                self.0.change(&path, Op::Unlink { parent, name, expected: None }).await?;
-            }
-            NsCommand::Rmdir { path } => {
-                let (parent, name) = self.0.find_parent(&path).await?;
-                self.0.change(&path, Op::Rmdir { parent, name }).await?;
-            }
-            NsCommand::Mv { source, target, mode } => self.rename(&source, &target, &mode).await?,
-            NsCommand::Ln { file, path } => {
-                let inode = self.0.find(&file).await?.inode;
-                let (parent, name) = self.0.find_parent(&path).await?;
-                self.0.change(&path, Op::Link { inode, parent, name }).await?;
-            }
-            NsCommand::Symlink { target, path } => {
-                let target = Target::new(target.into_vec()).map_err(|refusal| refused(&path, refusal))?;
-                let (parent, name) = self.0.find_parent(&path).await?;
-                let (uid, gid) = uid_and_gid();
-                self.0.change(&path, Op::Symlink { parent, name, target, uid, gid }).await?;
-            }
-            NsCommand::Readlink { path } => {
-                let inode = self.0.find(&path).await?.inode;
-                match self.0.query(&path, Query::ReadLink { inode }).await? {
-                    Answer::Target(target) => print_line(String::from_utf8_lossy(target.as_bytes()))?,
-                    other => return Err(unexpected_reply(&other).into()),
+async fn execute(namespace: &Namespace, subcommand: NsCommand) -> Result<(), CliError> {
+    match subcommand {
+        NsCommand::Ls { path, long, json } => return list(namespace, &path, long, json).await,
+        NsCommand::Stat { path, json } => {
+            let attr = namespace.find(&path).await?;
+            let class = namespace.class_name(attr.class).await?;
+            print_line(if json {
+                to_json(&show::Attributes::of(&attr, class)).to_string()
+            } else {
+                show::attr_lines(&attr, &class)
+            })?;
+        }
+        NsCommand::Mkdir { path, parents: true, mode } => {
+            let above = path.names().len() - namespace.below_export(&path)?.len();
+            for path in path.prefixes().skip(above) {
+                match create(namespace, &path, mode, FileKind::Directory).await {
+                    Err(CliError::Admin(AdminError::Refused { refusal: Refusal::Exists, .. })) => {}
+                    other => other?,
                 }
             }
-            NsCommand::Chmod { mode, path } => {
-                let inode = self.0.find(&path).await?.inode;
-                let change = AttrChange { mode: Some(mode), ..AttrChange::default() };
-                self.0.change(&path, Op::SetAttr { inode, change }).await?;
+            namespace.find_directory(&path).await?;
+        }
+        NsCommand::Mkdir { path, mode, .. } => create(namespace, &path, mode, FileKind::Directory).await?,
+        NsCommand::Create { path, mode } => create(namespace, &path, mode, FileKind::Regular).await?,
+        NsCommand::Rm { path } => {
+            let (parent, name) = namespace.find_parent(&path).await?;
+            namespace.change(&path, Op::Unlink { parent, name, expected: None }).await?;
+        }
+        NsCommand::Rmdir { path } => {
+            let (parent, name) = namespace.find_parent(&path).await?;
+            namespace.change(&path, Op::Rmdir { parent, name }).await?;
+        }
+        NsCommand::Mv { source, target, mode } => rename(namespace, &source, &target, &mode).await?,
+        NsCommand::Ln { file, path } => {
+            let inode = namespace.find(&file).await?.inode;
+            let (parent, name) = namespace.find_parent(&path).await?;
+            namespace.change(&path, Op::Link { inode, parent, name }).await?;
+        }
+        NsCommand::Symlink { target, path } => {
+            let target = Target::new(target.into_vec()).map_err(|refusal| refused(&path, refusal))?;
+            let (parent, name) = namespace.find_parent(&path).await?;
+            let (uid, gid) = uid_and_gid();
+            namespace.change(&path, Op::Symlink { parent, name, target, uid, gid }).await?;
+        }
+        NsCommand::Readlink { path } => {
+            let inode = namespace.find(&path).await?.inode;
+            match namespace.query(&path, Query::ReadLink { inode }).await? {
+                Answer::Target(target) => print_line(String::from_utf8_lossy(target.as_bytes()))?,
+                other => return Err(unexpected_reply(&other).into()),
             }
         }
-        Ok(())
+        NsCommand::Chmod { mode, path } => {
+            let inode = namespace.find(&path).await?.inode;
+            let change = AttrChange { mode: Some(mode), ..AttrChange::default() };
+            namespace.change(&path, Op::SetAttr { inode, change }).await?;
+        }
     }
+    Ok(())
+}
 
-    async fn create(&self, path: &NsPath, mode: u16, kind: FileKind) -> Result<(), CliError> {
-        let (parent, name) = self.0.find_parent(path).await?;
-        let (uid, gid) = uid_and_gid();
-        let op = match kind {
-            FileKind::Directory => Op::Mkdir { parent, name, mode, umasked: 0, uid, gid },
-            _ => Op::Create { parent, name, mode, umasked: 0, uid, gid },
-        };
-        Ok(self.0.change(path, op).await?)
-    }
+async fn create(namespace: &Namespace, path: &NsPath, mode: u16, kind: FileKind) -> Result<(), CliError> {
+    let (parent, name) = namespace.find_parent(path).await?;
+    let (uid, gid) = uid_and_gid();
+    let op = match kind {
+        FileKind::Directory => Op::Mkdir { parent, name, mode, umasked: 0, uid, gid },
+        _ => Op::Create { parent, name, mode, umasked: 0, uid, gid },
+    };
+    Ok(namespace.change(path, op).await?)
+}
 
-    async fn rename(&self, source: &NsPath, target: &NsPath, mode: &MoveMode) -> Result<(), CliError> {
-        let (source_parent, source_name) = self.0.find_parent(source).await?;
-        let (target_parent, target_name) = self.0.find_parent(target).await?;
-        let mode = match mode {
-            MoveMode { keep: true, .. } => RenameMode::Keep,
-            MoveMode { exchange: true, .. } => RenameMode::Exchange,
-            _ => RenameMode::Replace,
-        };
-        let op = Op::Rename { source_parent, source_name, target_parent, target_name, mode, expected: None };
-        Ok(self.0.change(source, op).await?)
-    }
+async fn rename(
+    namespace: &Namespace,
+    source: &NsPath,
+    target: &NsPath,
+    mode: &MoveMode,
+) -> Result<(), CliError> {
+    let (source_parent, source_name) = namespace.find_parent(source).await?;
+    let (target_parent, target_name) = namespace.find_parent(target).await?;
+    let mode = match mode {
+        MoveMode { keep: true, .. } => RenameMode::Keep,
+        MoveMode { exchange: true, .. } => RenameMode::Exchange,
+        _ => RenameMode::Replace,
+    };
+    let op = Op::Rename { source_parent, source_name, target_parent, target_name, mode, expected: None };
+    Ok(namespace.change(source, op).await?)
+}
 
-    async fn list(&self, path: &NsPath, long: bool, json: bool) -> Result<(), CliError> {
-        let directory = self.0.find(path).await?.inode;
-        let classes = if json { self.0.classes().await? } else { Classes::default() };
-        let mut cookie = 0;
-        loop {
-            let (entries, end) = self.0.page(path, directory, cookie).await?;
-            for entry in &entries {
-                let attr = if long || json {
-                    let query = Query::GetAttr { inode: entry.inode };
-                    // The entry may have been removed since it was listed.
-                    match self.0.query(path, query).await {
-                        Err(AdminError::Refused { refusal: Refusal::Stale | Refusal::NotFound, .. }) => {
-                            continue;
-                        }
-                        answer => Some(attr_of(answer?)?),
+async fn list(namespace: &Namespace, path: &NsPath, long: bool, json: bool) -> Result<(), CliError> {
+    let directory = namespace.find(path).await?.inode;
+    let classes = if json { namespace.classes().await? } else { Classes::default() };
+    let mut cookie = 0;
+    loop {
+        let (entries, end) = namespace.page(path, directory, cookie).await?;
+        for entry in &entries {
+            let attr = if long || json {
+                let query = Query::GetAttr { inode: entry.inode };
+                // The entry may have been removed since it was listed.
+                match namespace.query(path, query).await {
+                    Err(AdminError::Refused { refusal: Refusal::Stale | Refusal::NotFound, .. }) => {
+                        continue;
                     }
-                } else {
-                    None
-                };
-                print_line(show::entry(entry, attr.as_ref(), &classes, json))?;
-            }
-            match entries.last() {
-                Some(last) if !end => cookie = last.cookie,
-                _ => return Ok(()),
-            }
+                    answer => Some(attr_of(answer?)?),
+                }
+            } else {
+                None
+            };
+            print_line(show::entry(entry, attr.as_ref(), &classes, json))?;
+        }
+        match entries.last() {
+            Some(last) if !end => cookie = last.cookie,
+            _ => return Ok(()),
         }
     }
 }

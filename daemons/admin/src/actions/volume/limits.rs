@@ -10,8 +10,7 @@ use crate::value::parse_value;
 use crate::words::{human_size, or_dash, table};
 use clap::Args;
 use mooseng_volume::{
-    LocalLimits, MemberCommand, Order, Settings, TableEdit, VolumeCommand, VolumeQuery, VolumeReply,
-    VolumeRequest,
+    LocalLimits, MemberCommand, Order, TableEdit, VolumeCommand, VolumeQuery, VolumeReply, VolumeRequest,
 };
 use serde::Serialize;
 use std::time::Duration;
@@ -66,12 +65,8 @@ pub(crate) async fn set(admin: &Admin, options: VolumeSet) -> Result<Outcome<Vol
         held_bytes_max: options.held.unwrap_or(status.limits.held_bytes_max),
     };
     if limits != status.limits {
-        call(
-            session,
-            volume,
-            VolumeRequest::Command(VolumeCommand::Member(MemberCommand::SetLimits(limits))),
-        )
-        .await?;
+        let command = VolumeCommand::Member(MemberCommand::SetLimits(limits));
+        call(session, volume, VolumeRequest::Command(command)).await?;
     }
     if settings != status.settings {
         own.order(Order::Configure { volume, settings: settings.clone() }).await?;
@@ -80,8 +75,24 @@ pub(crate) async fn set(admin: &Admin, options: VolumeSet) -> Result<Outcome<Vol
         own.order(Order::Edit(TableEdit::PutVolume(entry))).await?;
     }
     let regions = own.table().await?.regions;
-    let invited = settings.invited.iter().filter_map(|region| Some(regions.get(region)?.name.as_str()));
-    Ok(outcome(&settings, limits, &Vec::from_iter(invited)))
+    let invited =
+        Vec::from_iter(settings.invited.iter().filter_map(|region| Some(regions.get(region)?.name.clone())));
+    let row = [
+        human_size(settings.backlog_bytes_max),
+        human_size(limits.held_bytes_max),
+        or_dash(limits.cache_bytes_max.map(human_size)),
+        format!("{} ms", settings.failover_after_ms),
+        invited.join(","),
+    ];
+    let reply = VolumeLimits {
+        backlog_bytes_max: settings.backlog_bytes_max,
+        held_bytes_max: limits.held_bytes_max,
+        cache_bytes_max: limits.cache_bytes_max,
+        failover_after_ms: settings.failover_after_ms,
+        invited,
+    };
+    let header = ["BACKLOG", "HELD", "CACHE", "FAILOVER AFTER", "INVITED"];
+    Ok(Outcome::new(reply, table(header, [row].into_iter())))
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -99,22 +110,4 @@ fn parse_failover_ms(text: &str) -> Result<u64, String> {
         ms @ 300..=3_600_000 => Ok(ms as u64),
         _ => Err("is out of range; use 300ms to 1h".to_owned()),
     }
-}
-
-fn outcome(settings: &Settings, limits: LocalLimits, invited: &[&str]) -> Outcome<VolumeLimits> {
-    let row = [
-        human_size(settings.backlog_bytes_max),
-        human_size(limits.held_bytes_max),
-        or_dash(limits.cache_bytes_max.map(human_size)),
-        format!("{} ms", settings.failover_after_ms),
-        invited.join(","),
-    ];
-    let reply = VolumeLimits {
-        backlog_bytes_max: settings.backlog_bytes_max,
-        held_bytes_max: limits.held_bytes_max,
-        cache_bytes_max: limits.cache_bytes_max,
-        failover_after_ms: settings.failover_after_ms,
-        invited: invited.iter().map(ToString::to_string).collect(),
-    };
-    Outcome::new(reply, table(["BACKLOG", "HELD", "CACHE", "FAILOVER AFTER", "INVITED"], [row].into_iter()))
 }
