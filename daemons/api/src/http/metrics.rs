@@ -36,15 +36,22 @@ impl Metrics {
         self.add(name, "gauge", value.into_iter().map(|value| (Labels::new(), value)));
     }
 
+    /// Adds a gauge with one label, and a sample for each value of that.
+    pub fn gauge_by<K: ToString>(
+        &mut self,
+        name: &str,
+        label: &'static str,
+        values: impl Iterator<Item = (K, u64)>,
+    ) {
+        self.add(name, "gauge", values.map(|(key, value)| (vec![(label, key.to_string())], value)));
+    }
+
     /// Adds a `gauge` or a `counter`, with one sample per (labels, value) pair.
     pub fn add(&mut self, name: &str, kind: &str, values: impl IntoIterator<Item = (Labels, u64)>) {
         assert_eq!(kind == "counter", name.ends_with("_total"), "{name}: only a counter ends in _total");
         for (labels, value) in values {
-            self.push(
-                name,
-                labels,
-                if kind == "counter" { Value::Counter(value) } else { Value::Gauge(value) },
-            );
+            let value = if kind == "counter" { Value::Counter(value) } else { Value::Gauge(value) };
+            self.push(name, labels, value);
         }
     }
 
@@ -87,11 +94,7 @@ impl Metrics {
             metrics.push(name, Labels::new(), Value::Counter(value));
         }
         for ((family, name), histogram) in recorder.histograms() {
-            metrics.push(
-                family.metric(),
-                vec![(family.label(), name.to_owned())],
-                Value::Histogram(histogram),
-            );
+            metrics.histogram(family.metric(), vec![(family.label(), name.to_owned())], histogram);
         }
         metrics
     }

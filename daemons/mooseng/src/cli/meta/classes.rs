@@ -26,11 +26,11 @@ pub(super) fn add_metrics(metrics: &mut Metrics, report: &LeaderReport) {
             metrics.add(name, "gauge", (1..).map(labels).zip(class.stages.iter().map(get)));
         }
     }
-    let misplaced = classes.into_iter().map(|class| (vec![("class", class.name)], class.misplaced_bytes));
-    metrics.add("mooseng_class_misplaced_bytes", "gauge", misplaced);
+    let misplaced = classes.into_iter().map(|class| (class.name, class.misplaced_bytes));
+    metrics.gauge_by("mooseng_class_misplaced_bytes", "class", misplaced);
     let pools = labelled(report);
     for (name, get) in OF_POOLS {
-        metrics.add(name, "gauge", pools.iter().map(|pool| (vec![("pool", pool.label.clone())], get(pool))));
+        metrics.gauge_by(name, "pool", pools.iter().map(|pool| (&pool.label, get(pool))));
     }
     metrics.gauge("mooseng_cluster_stages_short_of_disks", [shortages(report).len() as u64]);
     metrics.gauge("mooseng_cluster_rewrites_stalled_seconds", [report.rewrites_stalled_ms / 1_000]);

@@ -160,31 +160,23 @@ fn metrics(reply: Option<&StatusReply>) -> Metrics {
     metrics.gauge("mooseng_meta_memory_budget_bytes", memory.map(|memory| memory.budget));
     let groups = || reply.iter().flat_map(|reply| &reply.groups);
     for (name, get) in GAUGES {
-        let values = groups().map(|group| (group_label(group.group), get(group)));
-        metrics.add(&format!("mooseng_group_{name}"), "gauge", values);
+        let values = groups().map(|group| (group.group, get(group)));
+        metrics.gauge_by(&format!("mooseng_group_{name}"), "group", values);
     }
-    let inodes = groups().filter_map(|group| Some((group_label(group.group), group.inodes?)));
-    metrics.add("mooseng_group_inodes", "gauge", inodes);
+    let inodes = groups().filter_map(|group| Some((group.group, group.inodes?)));
+    metrics.gauge_by("mooseng_group_inodes", "group", inodes);
     let tables = groups().flat_map(|status| {
         let labels = |name: &str| vec![("group", status.group.to_string()), ("table", name.to_owned())];
         status.tables.iter().map(move |table| (labels(&table.name), table.entries))
     });
     metrics.add("mooseng_group_table_entries", "gauge", tables);
     let groups = reply.iter().flat_map(|reply| &reply.cluster_groups);
-    let sizes = groups.clone().map(|group| (group_label(group.group), group.memory_bytes));
-    metrics.add("mooseng_group_memory_bytes", "gauge", sizes);
-    let leaving = groups.clone().map(|group| (group_label(group.group), group.leaving.into()));
-    metrics.add("mooseng_group_leaving", "gauge", leaving);
-    metrics.add(
-        "mooseng_group_slots",
-        "gauge",
-        groups.map(|group| (group_label(group.group), group.slots.into())),
-    );
+    let sizes = groups.clone().map(|group| (group.group, group.memory_bytes));
+    metrics.gauge_by("mooseng_group_memory_bytes", "group", sizes);
+    let leaving = groups.clone().map(|group| (group.group, group.leaving.into()));
+    metrics.gauge_by("mooseng_group_leaving", "group", leaving);
+    metrics.gauge_by("mooseng_group_slots", "group", groups.map(|group| (group.group, group.slots.into())));
     metrics
-}
-
-fn group_label(group: u64) -> Labels {
-    vec![("group", group.to_string())]
 }
 
 type CountGetter = fn(&SliceHealthCounts) -> u64;
@@ -244,23 +236,16 @@ fn cluster_metrics(health: &HealthReply) -> Metrics {
 
 fn tolerance_metrics(metrics: &mut Metrics, report: &LeaderReport) {
     let tolerance = report.tolerance.as_ref();
-    let sample = |domain: &str, value: u64| (vec![("domain", domain.to_owned())], value);
     let failures = tolerance.and_then(|tolerance| tolerance.least).into_iter().flat_map(|least| {
         [("server", least.servers), ("disk", least.disks), ("host", least.hosts), ("rack", least.racks)]
     });
-    metrics.add(
-        "mooseng_cluster_failures_tolerated",
-        "gauge",
-        failures.map(|(domain, count)| sample(domain, count.into())),
-    );
+    let failures = failures.map(|(domain, count)| (domain, count.into()));
+    metrics.gauge_by("mooseng_cluster_failures_tolerated", "domain", failures);
     let classes = tolerance.into_iter().flat_map(|tolerance| {
         [("host", &tolerance.classes_needing_a_host), ("rack", &tolerance.classes_needing_a_rack)]
     });
-    metrics.add(
-        "mooseng_cluster_classes_at_risk",
-        "gauge",
-        classes.map(|(domain, all)| sample(domain, all.len() as u64)),
-    );
+    let classes = classes.map(|(domain, all)| (domain, all.len() as u64));
+    metrics.gauge_by("mooseng_cluster_classes_at_risk", "domain", classes);
 }
 
 fn history_metrics(metrics: &mut Metrics, report: &LeaderReport) {

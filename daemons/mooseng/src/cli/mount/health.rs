@@ -110,8 +110,8 @@ fn metrics(metadata_up: Option<bool>, stats: Option<MountStats>) -> Metrics {
         }
     }
     let tables = stats.iter().flat_map(|stats| &stats.tables);
-    let sizes = tables.map(|(name, entries)| (vec![("table", name.to_string())], *entries as u64));
-    metrics.add("mooseng_mount_table_entries", "gauge", sizes);
+    let sizes = tables.map(|(name, entries)| (name, *entries as u64));
+    metrics.gauge_by("mooseng_mount_table_entries", "table", sizes);
     metrics
 }
 
