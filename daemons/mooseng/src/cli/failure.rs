@@ -11,6 +11,7 @@ use super::output::escaped;
 use crate::credentials::CredentialError;
 use crate::settings::SettingsError;
 use std::fmt::Display;
+use std::io;
 use std::path::Path;
 
 use mooseng_admin::error::{AdminError, ErrorCode};
@@ -90,4 +91,12 @@ impl From<LeaderError> for CliError {
 
 pub(super) fn problem(path: &Path, what: impl Display) -> CliError {
     CliError::Other(escaped(&format!("{}: {what}", path.display())))
+}
+
+/// `None` if the file does not exist.
+pub(super) fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
 }

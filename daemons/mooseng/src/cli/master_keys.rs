@@ -2,7 +2,7 @@
 //! `security ca rotate --forget` removes any.
 
 use super::credential;
-use super::failure::CliError;
+use super::failure::{CliError, unless_missing};
 use super::host::failure_at;
 use crate::credentials::write_secret;
 use mooseng_core::env::async_trait;
@@ -13,7 +13,6 @@ use mooseng_meta_server::MasterKeyFile;
 use mooseng_meta_state::State;
 use mooseng_net::hosts::{from_hex, to_hex};
 use std::fs;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use tokio::task::spawn_blocking;
 
@@ -64,10 +63,7 @@ pub(super) fn load(path: &Path) -> Result<Vec<MasterKey>, CliError> {
 
 /// Puts the keys that the file lacks at its start.
 pub(super) fn add<'a>(path: &Path, keys: impl IntoIterator<Item = &'a MasterKey>) -> Result<(), CliError> {
-    let old = match fs::read(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-        read => read.map_err(failure_at(path))?,
-    };
+    let old = unless_missing(fs::read(path)).map_err(failure_at(path))?.unwrap_or_default();
     let mut known = parse(&old);
     let mut new = String::new();
     for key in keys {

@@ -3,7 +3,7 @@
 use super::join;
 use crate::cli::client::parse_subcommand;
 use crate::cli::cluster::init;
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, unless_missing};
 use crate::cli::host::{self, HostFiles, HostOptions, failure_at};
 use crate::cli::process::{run_main, stop_signal};
 use crate::cli::up::supervisor::{ProcessSpec, Supervisor, SupervisorConfig};
@@ -13,7 +13,6 @@ use clap::{Args, ValueHint};
 use mooseng_machine::stderr;
 use mooseng_net::hosts::Token;
 use std::ffi::OsString;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -107,10 +106,7 @@ fn wait_for_token(path: &Path) -> Result<Token, CliError> {
 /// A missing or empty file has none.
 #[allow(clippy::disallowed_methods, reason = "the token is in a real file")]
 fn read_token(path: &Path) -> Result<Option<Token>, CliError> {
-    let text = match std::fs::read_to_string(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        read => read.map_err(failure_at(path))?,
-    };
+    let text = unless_missing(std::fs::read_to_string(path)).map_err(failure_at(path))?.unwrap_or_default();
     if text.trim().is_empty() {
         return Ok(None);
     }

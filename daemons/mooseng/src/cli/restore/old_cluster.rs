@@ -1,7 +1,7 @@
 //! Keeps a restored or recovered server from replacing a cluster that has resumed its work before the server's first start.
 
 use super::plan::is_listening;
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, unless_missing};
 use crate::cli::host::failure_at;
 use crate::credentials::write_secret;
 use futures::future::join_all;
@@ -13,7 +13,7 @@ use mooseng_net::rpc::{ChannelConfig, Channels};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
@@ -99,10 +99,7 @@ pub(in crate::cli) async fn check_start(
 }
 
 fn load(path: &Path) -> io::Result<Option<OldCluster>> {
-    match fs::read(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        text => Ok(Some(serde_json::from_slice(&text?)?)),
-    }
+    Ok(unless_missing(fs::read(path))?.map(|text| serde_json::from_slice(&text)).transpose()?)
 }
 
 #[cfg(test)]

@@ -3,11 +3,11 @@
 //! Its name is `forming` until all servers are formatted, then `formed`. Only `forming` permits deleting
 //! unfinished stores: they never served a request. A missing or unreadable `formed` proves nothing.
 
-use super::super::failure::CliError;
+use super::super::failure::{CliError, unless_missing};
 use crate::cli::host::check_empty;
 use crate::cli::new_store::{self, sync};
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 
 const FORMING: &str = "forming";
@@ -16,10 +16,7 @@ const FORMED: &str = "formed";
 /// Returns the metadata addresses, or `None` if the file does not exist.
 pub(super) fn read(data: &Path) -> Result<Option<String>, CliError> {
     let path = data.join(FORMED);
-    match fs::read_to_string(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        text => text.map(Some).map_err(failure_at(&path)),
-    }
+    unless_missing(fs::read_to_string(&path)).map_err(failure_at(&path))
 }
 
 /// Records that formatting begins, and deletes the leftovers of an interrupted attempt.

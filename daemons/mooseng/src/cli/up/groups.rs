@@ -1,10 +1,10 @@
 //! The number of metadata groups that a cluster begins with. The file `groups` keeps it, to check a later `--raft-groups`.
 
 use super::formed::failure_at;
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, unless_missing};
 use crate::settings::{RoleSettings, SettingKey, SettingsError, key};
 use std::fs;
-use std::io::{ErrorKind, Write};
+use std::io::Write;
 use std::path::Path;
 
 pub(super) const GROUPS: SettingKey =
@@ -33,11 +33,8 @@ pub(super) fn record(data: &Path, count: u16) -> Result<(), CliError> {
 /// The number of groups that the cluster was created with. Fails if `requested` is another one.
 pub(super) fn recorded(data: &Path, requested: Option<u16>) -> Result<u16, CliError> {
     let path = data.join(FILE);
-    let text = match fs::read_to_string(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => "1".to_owned(),
-        text => text.map_err(failure_at(&path))?,
-    };
-    let Ok(count) = text.trim().parse() else {
+    let text = unless_missing(fs::read_to_string(&path)).map_err(failure_at(&path))?;
+    let Ok(count) = text.as_deref().unwrap_or("1").trim().parse() else {
         return Err(CliError::Other(format!(
             "{}: is damaged; write the number of groups into it",
             path.display()

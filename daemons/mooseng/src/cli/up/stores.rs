@@ -5,13 +5,12 @@
 use super::Cluster;
 use super::formed::failure_at;
 use crate::cli::data_directory::has_store;
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, unless_missing};
 use crate::cli::host::stores::create_if_missing;
 use crate::credentials::write_secret;
 use mooseng_core::id::{ClusterId, ServerId};
 use mooseng_storage::{Identity, Role};
 use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 
 const FILE: &str = "stores";
@@ -36,10 +35,7 @@ async fn provide(
     let name = format!("{}-{}", if role == Role::Metadata { "meta" } else { "chunk" }, server.0);
     let directory = data.join(&name);
     let file = data.join(FILE);
-    let list = match fs::read_to_string(&file) {
-        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
-        read => read.map_err(failure_at(&file))?,
-    };
+    let list = unless_missing(fs::read_to_string(&file)).map_err(failure_at(&file))?.unwrap_or_default();
     let is_listed = list.lines().any(|line| line == name);
     if !has_store(&directory)? {
         let refusal = |remedy: &str| {
