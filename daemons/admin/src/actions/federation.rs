@@ -70,12 +70,8 @@ impl RegionSession {
     }
 
     pub async fn table(&self) -> Result<FederationTable> {
-        self.operator
-            .federation()
-            .await
-            .map_err(failed)?
-            .table
-            .ok_or_else(|| failed(NOT_FEDERATED.to_owned()))
+        let table = self.operator.federation().await.map_err(failed)?.table;
+        table.ok_or_else(|| failed(NOT_FEDERATED.to_owned()))
     }
 
     /// A removed region counts only while no other has its name.

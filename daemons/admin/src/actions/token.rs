@@ -136,15 +136,11 @@ pub(crate) async fn rm(admin: &Admin, options: TokenRm) -> Result<Outcome<Done>>
     let leader = &mut admin.leader();
     let hash = match from_hex(&options.token.0) {
         Some(id) => super::credential::find_token(leader, id).await?,
-        None => options
-            .token
-            .0
-            .parse::<Token>()
-            .map_err(|error| AdminError::Usage(error.to_string()))?
-            .secret
-            .hash()
-            .to_vec()
-            .into(),
+        None => {
+            let token =
+                options.token.0.parse::<Token>().map_err(|error| AdminError::Usage(error.to_string()))?;
+            token.secret.hash().to_vec().into()
+        }
     };
     let request = RevokeIdentityRequest {
         force: false,

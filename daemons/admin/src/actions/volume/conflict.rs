@@ -36,13 +36,8 @@ pub(crate) async fn ls(admin: &Admin, options: ConflictLs) -> Result<Outcome<Con
     };
     let mut all = Vec::new();
     for (volume, entry) in volumes {
-        for listed in conflicts::list(
-            &own.namespace.session,
-            volume,
-            options.limit.unwrap_or(usize::MAX).saturating_sub(all.len()),
-        )
-        .await?
-        {
+        let limit = options.limit.unwrap_or(usize::MAX).saturating_sub(all.len());
+        for listed in conflicts::list(&own.namespace.session, volume, limit).await? {
             all.push(VolumeConflict {
                 kind: kind_name(listed.conflict.kind),
                 time: utc(WallTime(listed.conflict.stamp.millis().cast_signed().saturating_mul(1_000_000))),
