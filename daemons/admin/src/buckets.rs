@@ -4,7 +4,7 @@
 
 use crate::classes::definitions;
 use crate::stop::numbered;
-use crate::verdict::{Level, Topic};
+use crate::verdict::Topic;
 use crate::words::{count, human_size, present};
 use mooseng_net::proto::admin::LeaderReport;
 use mooseng_net::proto::buckets::{BucketAccess, BucketHealth, BucketServerHealth, BucketState};
@@ -158,6 +158,7 @@ pub fn list(report: &LeaderReport) -> Vec<BucketUse> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::verdict::Level;
     use BucketState::{Denied, Serving, Unreachable};
     use mooseng_net::proto::admin::ChunkServerHealth;
 

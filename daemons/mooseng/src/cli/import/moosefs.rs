@@ -1,8 +1,7 @@
 //! Reads what only the tools of MooseFS show. None of these calls changes anything. Paths in results are relative.
 
-use super::problem;
 use super::tree::walk;
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, problem};
 use crate::cli::output::{count, escaped};
 use mooseng_core::namespace::{Limit, QuotaLimits};
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,8 +2,8 @@
 
 use super::classes::ClassTable;
 use super::tree::{Trees, walk};
-use super::{exports, moosefs, problem};
-use crate::cli::failure::CliError;
+use super::{exports, moosefs};
+use crate::cli::failure::{CliError, problem};
 use crate::cli::ns::with_namespace;
 use crate::cli::output::{count, escaped, human_size, print_line, table};
 use mooseng_admin::context::ClientSettings;

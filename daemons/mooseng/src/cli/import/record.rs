@@ -1,8 +1,7 @@
 //! What one pass leaves for the next, in a local directory. Nothing of it is in the target, which must equal the source.
 
-use super::problem;
 use super::tree::{Trees, hash, is_empty, unless_gone, walk};
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, problem};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, TryLockError};

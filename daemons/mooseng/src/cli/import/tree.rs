@@ -1,7 +1,7 @@
 //! The two ends of an import, and the walk of its source.
 
-use super::{counter, problem};
-use crate::cli::failure::CliError;
+use super::counter;
+use crate::cli::failure::{CliError, problem};
 use crate::cli::ns::mounted::read_path;
 use mooseng_admin::path::NsPath;
 use mooseng_core::namespace::Name;

@@ -1,9 +1,9 @@
 //! `mooseng file import --verify`: compares all bytes and attributes, and changes nothing.
 
 use super::attributes::Attributes;
+use super::contents;
 use super::tree::{Trees, find, walk};
-use super::{contents, problem};
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, problem};
 use crate::cli::output::{count, escaped, print_line};
 use std::collections::BTreeMap;
 use std::fs::Metadata;
