@@ -40,7 +40,9 @@ impl Leader {
         &mut self,
         call: impl AsyncFn(Channel, Instant) -> Result<T, CallError>,
     ) -> Result<T> {
-        self.0.call(|channel, end| call(channel, end)).await.map_err(|error| match error {
+        let call = &call;
+        let reply = self.0.call(|channel, end| async move { call(channel, end).await });
+        reply.await.map_err(|error| match error {
             LeaderError::Refused(status) if status.code == Code::Denied => {
                 AdminError::Denied(ClientError::Refused { what: status.to_string() }.to_string())
             }
