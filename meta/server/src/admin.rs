@@ -11,7 +11,6 @@ use mooseng_core::label::Label;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::setting::Setting;
 use mooseng_meta_maintenance::disk_lists::statuses;
-use mooseng_meta_service::request::ReadRequest;
 use mooseng_meta_state::command::{ClassCommand, CommandKind, RebalanceChange, Reply};
 use mooseng_meta_state::{BUCKET_SERVERS_MAX, check_definition};
 use mooseng_net::classes::put_classes;
@@ -34,12 +33,6 @@ pub(super) struct AdminService {
 }
 
 impl AdminService {
-    /// A read barrier. Session 0 does not exist, but only a leader with a quorum replies.
-    async fn confirm_leadership(&self) -> Result<(), Status> {
-        self.server.group()?.read(SessionId(0), ReadRequest::KeepAlive).await?;
-        Ok(())
-    }
-
     /// Commits a command that is valid in every state.
     async fn commit(&self, command: CommandKind) -> Result<(), Status> {
         match self.server.group()?.propose(command).await?.0 {
@@ -74,7 +67,7 @@ impl Admin for AdminService {
         _: Call,
         request: ListSessionsRequest,
     ) -> Result<ListSessionsReply, Status> {
-        self.confirm_leadership().await?;
+        self.server.group()?.confirm_leadership().await?;
         let sessions = self.server.group()?.list_sessions(SessionId(request.after)).await?;
         Ok(self.server.sessions.complete_sessions(sessions).await)
     }
@@ -101,7 +94,7 @@ impl Admin for AdminService {
         request: EvictSessionRequest,
     ) -> Result<EvictSessionReply, Status> {
         let session = convert::session("session", request.session)?;
-        self.confirm_leadership().await?;
+        self.server.group()?.confirm_leadership().await?;
         let exists =
             self.server.group()?.evict(session).await? || self.server.sessions.lingers(session).await?;
         Ok(EvictSessionReply { exists })
@@ -130,7 +123,7 @@ impl Admin for AdminService {
     async fn define_class(&self, _: Call, request: DefineClassRequest) -> Result<DefineClassReply, Status> {
         let definition =
             convert::required("definition", request.definition)?.parse().map_err(Status::invalid)?;
-        self.confirm_leadership().await?;
+        self.server.group()?.confirm_leadership().await?;
         let (handle, _, state) = self.server.leading().await?;
         let now = self.server.now();
         let disks = self.server.with_registry(|registry| statuses(&state, registry, now));

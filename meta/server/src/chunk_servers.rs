@@ -19,7 +19,6 @@ use mooseng_meta_maintenance::workers::BACKLOG_LIFETIME;
 use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_service::exports::Gate;
-use mooseng_meta_service::request::ReadRequest;
 use mooseng_meta_state::State;
 
 use mooseng_core::capability::PrincipalId;
@@ -44,8 +43,7 @@ impl Leaders {
         group: GroupId,
     ) -> Result<(FileServiceHandle, GroupView, State), Status> {
         let handle = self.replica(group)?;
-        // A read barrier. Session 0 does not exist, but only a leader with a quorum replies.
-        handle.read(SessionId(0), ReadRequest::KeepAlive).await?;
+        handle.confirm_leadership().await?;
         self.leading_group(group, handle).await
     }
 
@@ -79,7 +77,7 @@ impl Leaders {
 
     /// The leader's state, with every change that was acknowledged before this call.
     pub(crate) async fn confirmed_state(&self) -> Result<(GroupView, State), Status> {
-        self.group()?.read(SessionId(0), ReadRequest::KeepAlive).await?;
+        self.group()?.confirm_leadership().await?;
         self.leading().await.map(|(_, view, state)| (view, state))
     }
 }

@@ -23,7 +23,7 @@ use mooseng_core::telemetry::SlotUse;
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_service::exports::Requester;
-use mooseng_meta_service::request::{ClientState, ReadRequest};
+use mooseng_meta_service::request::ClientState;
 use mooseng_meta_service::volumes::VolumeCall;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::volumes::VolumeStep;
@@ -146,8 +146,8 @@ impl CalledVolume<'_> {
                 self.propose(convert::session("session", session)?, command).await
             }
             VolumeRequest::Query(query) => {
-                // A read barrier. To a deposed leader, a puller that is ahead would seem to have diverged.
-                self.handle.read(SessionId(0), ReadRequest::KeepAlive).await?;
+                // To a deposed leader, a puller that is ahead would seem to have diverged.
+                self.handle.confirm_leadership().await?;
                 let requester = self.requester.clone();
                 Ok(self
                     .handle

@@ -186,8 +186,9 @@ impl FileServiceHandle {
         .await
     }
 
-    pub async fn read(&self, session: SessionId, request: ReadRequest) -> Result<ReadReply, Denied> {
-        self.read_as(session, request, None).await
+    /// A read barrier. Session 0 does not exist, but only a leader with a quorum and all earlier commits replies.
+    pub async fn confirm_leadership(&self) -> Result<(), Denied> {
+        self.read_as(SessionId(0), ReadRequest::KeepAlive, None).await.map(drop)
     }
 
     pub async fn read_as(

@@ -9,7 +9,6 @@ use mooseng_meta_raft::disk_space::SpaceLevel;
 use mooseng_meta_raft::handle::{Denied, Input, MemberRequest};
 use mooseng_meta_raft::inbox::Lane;
 use mooseng_meta_raft::members::Newcomer;
-use mooseng_meta_service::request::ReadRequest;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_net::rpc::Code;
 use mooseng_sim_machine::{Fault, Spot};
@@ -278,9 +277,7 @@ fn a_replica_whose_journal_waits_for_space_falls_silent_only_if_its_disk_hangs()
     assert_eq!(followers.map(|server| group.view(server).is_disk_stalled), [true, false]);
     group.wait(5);
     assert!(!group.view(followers[0]).is_disk_stalled, "a refusal is an answer");
-    let reads = group.call(leader, |handle| async move {
-        handle.read(SessionId(0), ReadRequest::KeepAlive).await.is_ok()
-    });
+    let reads = group.call(leader, |handle| async move { handle.confirm_leadership().await.is_ok() });
     assert_eq!((reads, group.commit(2)), (Some(true), None));
     group.wait(25);
     assert!(followers.iter().all(|server| group.has(*server, 2)), "they catch up once they have space");

@@ -6,10 +6,9 @@ use super::{BUSY_PAUSE, MaintenanceRound};
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use mooseng_core::env::sleep;
-use mooseng_core::id::{PartId, ServerId, SessionId};
+use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::{plant, probe};
 use mooseng_meta_maintenance::inventory;
-use mooseng_meta_service::request::ReadRequest;
 use mooseng_net::proto::chunk::{PartOutcome, SummarizeRequest};
 use std::time::Duration;
 
@@ -69,8 +68,7 @@ impl MaintenanceRound<'_> {
         let mark = self.client(server)?.summarize(&request, self.deadline(server)).await.ok()?.mark?;
         let is_rebuilding = |part: &PartId| self.leadership.queues().rebuilding.contains_key(&part.slice);
         plant!("stray-deleted-during-its-rebuild", parts.retain(|part| !is_rebuilding(part)), ());
-        // A read barrier: session 0 does not exist, but only a leader that has applied all earlier commits replies.
-        self.handle.read(SessionId(0), ReadRequest::KeepAlive).await.ok()?;
+        self.handle.confirm_leadership().await.ok()?;
         let current = self.leadership.round().await?;
         let end = self.now() + self.server.config.maintenance.pause;
         let mut redundant = Vec::new();

@@ -16,7 +16,6 @@ use mooseng_core::sync::Mutex;
 use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_server::{FormatConfig, MetaServerConfig, format_groups};
 use mooseng_meta_service::FileServiceHandle;
-use mooseng_meta_service::request::ReadRequest;
 use mooseng_meta_state::StateConfig;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_sim_cluster::servers::{CLUSTER, serve};
@@ -224,7 +223,7 @@ impl<'a> Cluster<'a> {
                 if number % 4 != 1 {
                     let result = handle.propose(command.clone()).await;
                     log.report(lock(&watcher).on_reply(group, command, result.map(|(_, index)| index)));
-                } else if handle.read(SessionId(0), ReadRequest::KeepAlive).await.is_ok()
+                } else if handle.confirm_leadership().await.is_ok()
                     && lock(&watcher).process(server).applied.get(&group).copied() < acknowledged
                 {
                     log.report(Err(format!("server {server} serves a stale read")));
