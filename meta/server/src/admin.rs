@@ -2,9 +2,9 @@
 
 use super::chunk_servers::leads;
 use super::health::{RECORDS_MAX, members};
-use crate::MetaServer;
 use crate::chunk_servers::Follow;
 use crate::groups::{Leader, Question, Share, question};
+use crate::{MetaServer, Service};
 use mooseng_core::class::FileClass;
 use mooseng_core::id::{GroupId, InodeId, ServerId, SessionId};
 use mooseng_core::label::Label;
@@ -25,24 +25,16 @@ use mooseng_net::proto::admin::{
     SetSettingRequest,
 };
 use mooseng_net::rpc::{Call, Code, Status};
-use std::sync::Arc;
 
-#[derive(Clone)]
-pub(super) struct AdminService {
-    pub(super) server: Arc<MetaServer>,
-}
-
-impl AdminService {
-    /// Commits a command that is valid in every state.
-    async fn commit(&self, command: CommandKind) -> Result<(), Status> {
-        match self.server.group()?.propose(command).await?.0 {
-            Reply::Done => Ok(()),
-            other => Err(Status::new(Code::Internal, format!("unexpected result {other:?}"))),
-        }
+/// Commits a command that is valid in every state.
+async fn commit(server: &MetaServer, command: CommandKind) -> Result<(), Status> {
+    match server.group()?.propose(command).await?.0 {
+        Reply::Done => Ok(()),
+        other => Err(Status::new(Code::Internal, format!("unexpected result {other:?}"))),
     }
 }
 
-impl Admin for AdminService {
+impl Admin for Service {
     async fn health(&self, _: Call, request: HealthRequest) -> Result<HealthReply, Status> {
         let group = self.server.group()?.view_despite_load().await?;
         if leads(&group) && !group.is_disputed {
@@ -113,7 +105,7 @@ impl Admin for AdminService {
                 return Err(Status::invalid(format!("{name}: no disk has the label `{label}`; {remedy}")));
             }
         }
-        self.commit(CommandKind::set(setting, value)).await?;
+        commit(&self.server, CommandKind::set(setting, value)).await?;
         if setting == Setting::WorkersLabel {
             self.server.ask_all(Follow).await?;
         }
@@ -173,7 +165,7 @@ impl Admin for AdminService {
         _: Call,
         request: SetRebalanceRequest,
     ) -> Result<SetRebalanceReply, Status> {
-        self.commit(CommandKind::Rebalance(RebalanceChange::try_from(request)?)).await?;
+        commit(&self.server, CommandKind::Rebalance(RebalanceChange::try_from(request)?)).await?;
         // Each group balances its own parts. If all of them are within the threshold, so is their sum.
         self.server.ask_all(Follow).await?;
         Ok(SetRebalanceReply {})

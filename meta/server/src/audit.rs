@@ -7,7 +7,6 @@ mod limits;
 mod noting;
 mod ring;
 
-pub(crate) use chains::ChainsService;
 pub(crate) use noting::Noting;
 
 use bytes::Bytes;

@@ -4,10 +4,11 @@ pub(crate) mod across_groups;
 
 pub(crate) use across_groups::{ClimbToRoot, FindResidence, LookUp, Reach, RevokeExport};
 
-use crate::MetaServer;
+use crate::{MetaServer, Service};
 use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_core::capability::{Key, PartAccess, PartRight, PrincipalId};
+use mooseng_core::env::Env;
 use mooseng_core::export::{Export, ExportRule, PATH_BYTES_MAX};
 use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId};
 use mooseng_core::identity::{Principal, Role};
@@ -42,11 +43,6 @@ const ROTATION_RETRY: Duration = Duration::from_secs(1);
 pub(super) struct Rotation {
     epoch: u64,
     due: Instant,
-}
-
-#[derive(Clone)]
-pub(super) struct ExportsService {
-    pub(super) server: Arc<MetaServer>,
 }
 
 /// The caller of a request, unless it may do everything.
@@ -106,21 +102,18 @@ impl MetaServer {
     }
 }
 
-impl ExportsService {
-    async fn propose(&self, command: ExportCommand) -> Result<Reply, Status> {
-        Ok(self.server.group()?.propose(CommandKind::Export(command)).await?.0)
-    }
+async fn propose(server: &MetaServer, command: ExportCommand) -> Result<Reply, Status> {
+    Ok(server.group()?.propose(CommandKind::Export(command)).await?.0)
+}
 
-    fn draw_principal(&self, name: &str) -> Result<Principal, Status> {
-        Principal::new(Role::Mount, name).map_err(|error| Status::invalid(error.to_string()))?;
-        if name.len() > NAME_BYTES_MAX {
-            return Err(Status::invalid(format!("name: use at most {NAME_BYTES_MAX} characters")));
-        }
-        let env = &self.server.env;
-        let suffix = env.rng("export", env.clock().now().as_nanos()).word() as u32;
-        Principal::new(Role::Mount, &format!("{name}.{suffix:08x}"))
-            .map_err(|error| Status::invalid(error.to_string()))
+fn draw_principal(env: &Env, name: &str) -> Result<Principal, Status> {
+    Principal::new(Role::Mount, name).map_err(|error| Status::invalid(error.to_string()))?;
+    if name.len() > NAME_BYTES_MAX {
+        return Err(Status::invalid(format!("name: use at most {NAME_BYTES_MAX} characters")));
     }
+    let suffix = env.rng("export", env.clock().now().as_nanos()).word() as u32;
+    Principal::new(Role::Mount, &format!("{name}.{suffix:08x}"))
+        .map_err(|error| Status::invalid(error.to_string()))
 }
 
 /// Finds the directory at an absolute path.
@@ -168,13 +161,13 @@ async fn status(server: &MetaServer, state: &State, record: &ExportRecord) -> Ex
     ExportStatus { export: Some(export.into()), sessions, revoked: record.revoked.is_some(), removed }
 }
 
-impl Exports for ExportsService {
+impl Exports for Service {
     async fn grant_export(&self, _: Call, request: GrantExportRequest) -> Result<GrantExportReply, Status> {
         let GrantExportRequest { name, path, rule, broker, classes } = request;
         let classes = convert::granted_classes(&classes)?;
         let broker = convert::broker("broker", &broker)?;
         let rule = ExportRule::try_from(convert::required("rule", rule)?)?;
-        let principal = self.draw_principal(&name)?;
+        let principal = draw_principal(&self.server.env, &name)?;
         let state = self.server.confirmed_state().await?.1;
         let root = resolve(&self.server, &state, &path).await?;
         if let Some(broker) = &broker
@@ -192,9 +185,9 @@ impl Exports for ExportsService {
             return Ok(GrantExportReply { export: Some(export.into()) });
         }
         if state.exports.keys().is_none() {
-            self.propose(self.server.draw_key(1)).await?;
+            propose(&self.server, self.server.draw_key(1)).await?;
         }
-        match self.propose(ExportCommand::Grant(wanted.clone())).await? {
+        match propose(&self.server, ExportCommand::Grant(wanted.clone())).await? {
             Reply::Done => Ok(GrantExportReply { export: Some((&wanted).into()) }),
             Reply::Refused(Refusal::NoSpace) => Err(Status::invalid(format!(
                 "the cluster has {EXPORTS_MAX} exports; revoke some, and wait 20 minutes"

@@ -18,7 +18,7 @@ pub(crate) use questions::{
 };
 
 use super::chunk_servers::leads;
-use crate::MetaServer;
+use crate::{MetaServer, Service};
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::env::{Address, sleep};
@@ -172,12 +172,7 @@ impl Leaders {
     }
 }
 
-#[derive(Clone)]
-pub(super) struct GroupsService {
-    pub(super) server: Arc<MetaServer>,
-}
-
-impl Groups for GroupsService {
+impl Groups for Service {
     async fn deliver(&self, _: Call, request: GroupMessages) {
         if self.server.check_generation(request.generation).is_ok() {
             self.server.receive(request).await;

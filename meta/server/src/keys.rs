@@ -1,6 +1,6 @@
 //! The `Keys` service, and the opening of slices for replies. [`mooseng_meta_state::keys`] has the rules.
 
-use crate::MetaServer;
+use crate::Service;
 use crate::chunk_servers::Follow;
 use crate::groups::{Leader, Leaders, Proto, Question, Share, cover_all_slots, question};
 use mooseng_core::env::sleep;
@@ -28,11 +28,6 @@ use std::time::Duration;
 /// How long a call waits for the other servers to apply a change of keys, and how often it asks.
 const SPREAD_WAIT: Duration = Duration::from_secs(1);
 const SPREAD_PAUSE: Duration = Duration::from_millis(50);
-
-#[derive(Clone)]
-pub(super) struct KeysService {
-    pub(super) server: Arc<MetaServer>,
-}
 
 fn changed() -> Status {
     Status::overloaded("the keys have changed meanwhile")
@@ -181,7 +176,7 @@ impl DataKeys {
     }
 }
 
-impl Keys for KeysService {
+impl Keys for Service {
     async fn add_key_version(
         &self,
         _: Call,

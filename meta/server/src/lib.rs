@@ -52,7 +52,7 @@ pub use hosts::reachability::{Reachability, is_wildcard, reachability};
 pub use hosts::{CertificateConfig, MasterKeyFile};
 pub use maintenance::MaintenanceConfig;
 pub use mooseng_meta_service::leases::LEASE_BYTES;
-use replicas::{ReplicaTable, raft, rejoin, supervisor};
+use replicas::{ReplicaTable, rejoin, supervisor};
 pub use upgrade::{survey_answer, survey_question};
 
 use futures::future::BoxFuture;
@@ -268,29 +268,36 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
     Ok(())
 }
 
+/// Implements the RPC services that need nothing but the server.
+#[derive(Clone)]
+struct Service {
+    server: Arc<MetaServer>,
+}
+
 fn services(server: &Arc<MetaServer>) -> impl rpc::Handler + use<> {
-    let raft = RaftHandler::new(raft::RaftService { server: server.clone() });
+    let service = || Service { server: server.clone() };
+    let raft = RaftHandler::new(service());
     let metadata = MetadataHandler::new(namespace::MetadataService { server: server.clone() });
     let cluster = ClusterHandler::new(cluster::ClusterService { server: server.clone() });
-    let rare = (cluster, AdminHandler::new(admin::AdminService { server: server.clone() }));
+    let rare = (cluster, AdminHandler::new(service()));
     let rare = (rare, DrainHandler::new(server.drains.clone()));
     let rare = (rare, HostsHandler::new(server.hosts.clone()));
-    let rare = (rare, ExportsHandler::new(exports::ExportsService { server: server.clone() }));
+    let rare = (rare, ExportsHandler::new(service()));
     let rare = (rare, BackupHandler::new(server.backups.clone()));
     let rare =
         (rare, (ProcessHandler::new(server.upgrade.clone()), UpgradeHandler::new(server.upgrade.clone())));
-    let rare = (rare, RecoveryHandler::new(replaced::RecoveryService { server: server.clone() }));
-    let rare = (rare, GroupsHandler::new(groups::GroupsService { server: server.clone() }));
+    let rare = (rare, RecoveryHandler::new(service()));
+    let rare = (rare, GroupsHandler::new(service()));
     let rare = (rare, LayoutHandler::new(server.layout.clone()));
     let rare = (rare, SlotMovesHandler::new(server.moves.clone()));
     let rare = (rare, ConsolesHandler::new(hosts::consoles::ConsolesService::new(server.clone())));
-    let rare = (rare, VolumesHandler::new(volumes::VolumesService { server: server.clone() }));
-    let rare = (rare, SupportHandler::new(support::SupportService { server: server.clone() }));
-    let rare = (rare, ViewsHandler::new(views::ViewsService { server: server.clone() }));
+    let rare = (rare, VolumesHandler::new(service()));
+    let rare = (rare, SupportHandler::new(service()));
+    let rare = (rare, ViewsHandler::new(service()));
     let rare = (rare, HistoryHandler::new(server.history.clone()));
-    let rare = (rare, MetaloggersHandler::new(metaloggers::MetaloggersService { server: server.clone() }));
-    let rare = (rare, KeysHandler::new(keys::KeysService { server: server.clone() }));
-    let rare = (rare, AuditChainsHandler::new(audit::ChainsService { server: server.clone() }));
+    let rare = (rare, MetaloggersHandler::new(service()));
+    let rare = (rare, KeysHandler::new(service()));
+    let rare = (rare, AuditChainsHandler::new(service()));
     audit::Noting { server: server.clone(), services: (raft, (metadata, rare)) }
 }
 

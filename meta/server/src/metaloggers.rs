@@ -3,7 +3,7 @@
 mod announcements;
 mod log;
 
-use crate::MetaServer;
+use crate::{MetaServer, Service};
 use announcements::Announcements;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::GroupId;
@@ -68,12 +68,7 @@ async fn keep_retention_tidy(server: Arc<MetaServer>) {
     }
 }
 
-#[derive(Clone)]
-pub(crate) struct MetaloggersService {
-    pub(crate) server: Arc<MetaServer>,
-}
-
-impl Metaloggers for MetaloggersService {
+impl Metaloggers for Service {
     async fn read_log(&self, call: Call, request: ReadLogRequest) -> Result<ReadLogReply, Status> {
         let server = &self.server;
         if !server.metalogger_state.is_tidied.swap(true, Ordering::Relaxed) {

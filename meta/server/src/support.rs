@@ -6,24 +6,18 @@ mod references;
 pub(crate) use holdings::ListHoldings;
 pub(crate) use references::FindReferences;
 
-use crate::MetaServer;
+use crate::Service;
 use mooseng_core::env::timeout;
 use mooseng_net::proto::support::{
     ListDiagnosticsReply, ListDiagnosticsRequest, ReadDiagnosticReply, ReadDiagnosticRequest, Support,
 };
 use mooseng_net::rpc::{Call, Status};
-use std::sync::Arc;
 use std::time::Duration;
 
 /// A server whose replica hangs must still list its logs.
 const STATE_TIMEOUT: Duration = Duration::from_secs(2);
 
-#[derive(Clone)]
-pub(super) struct SupportService {
-    pub(super) server: Arc<MetaServer>,
-}
-
-impl Support for SupportService {
+impl Support for Service {
     async fn list_diagnostics(
         &self,
         call: Call,

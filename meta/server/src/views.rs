@@ -4,7 +4,7 @@ mod entering;
 
 pub(crate) use entering::Ascend;
 
-use crate::MetaServer;
+use crate::Service;
 use crate::exports::{Reach, requester};
 use crate::groups::Leaders;
 use crate::sessions::Sessions;
@@ -38,11 +38,6 @@ const PAUSES_MAX: usize = 32;
 const PAGE_SNAPSHOTS: usize = 512;
 /// To try this many snapshots costs less than to ask which roots a directory has had.
 const FEW_SNAPSHOTS: usize = 128;
-
-#[derive(Clone)]
-pub(super) struct ViewsService {
-    pub(super) server: Arc<MetaServer>,
-}
 
 /// Where a call comes from.
 #[derive(Clone, Copy)]
@@ -185,7 +180,7 @@ fn candidates(
     (page, next)
 }
 
-impl Views for ViewsService {
+impl Views for Service {
     async fn query_view(&self, call: Call, request: QueryViewRequest) -> Result<QueryViewReply, Status> {
         let server = &self.server;
         let view = convert::view("view", request.view)?;

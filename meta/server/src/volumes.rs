@@ -11,8 +11,8 @@ pub(crate) use federation::GatewayReports;
 pub(crate) use images::VolumeImages;
 pub(crate) use snapshots::RaiseVolume;
 
-use crate::MetaServer;
 use crate::exports::requester;
+use crate::{MetaServer, Service};
 use bytes::Bytes;
 use mooseng_core::codec::Field;
 use mooseng_core::env::{Body, timeout};
@@ -41,11 +41,6 @@ use std::time::Duration;
 /// Max proposals for one request. Each further one has recalled more inodes.
 const PROPOSALS_MAX: usize = 16;
 const BUSY: VolumeReply = VolumeReply::Failed(VolumeError::Busy);
-
-#[derive(Clone)]
-pub(super) struct VolumesService {
-    pub(super) server: Arc<MetaServer>,
-}
 
 fn volume_id(number: u32) -> Result<VolumeId, Status> {
     let volume = u16::try_from(number).ok().and_then(VolumeId::new);
@@ -82,7 +77,7 @@ fn end_before_erased(reply: VolumeReply) -> VolumeReply {
     VolumeReply::Map { stored, end: offset }
 }
 
-impl Volumes for VolumesService {
+impl Volumes for Service {
     async fn call_volume(
         &self,
         call: Call,

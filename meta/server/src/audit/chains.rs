@@ -1,6 +1,6 @@
 //! The `AuditChains` service, by which metaloggers leave hashes of their event files in the root group.
 
-use crate::MetaServer;
+use crate::Service;
 use mooseng_core::id::GroupId;
 use mooseng_meta_state::audit::{CHAINS_MAX, ChainReport, RoundHash};
 use mooseng_meta_state::command::{CommandKind, Reply};
@@ -9,14 +9,8 @@ use mooseng_net::proto::audit::{
     AuditChains, ChainMark, ListChainReply, ListChainRequest, ReportChainReply, ReportChainRequest,
 };
 use mooseng_net::rpc::{Call, Status};
-use std::sync::Arc;
 
-#[derive(Clone)]
-pub(crate) struct ChainsService {
-    pub(crate) server: Arc<MetaServer>,
-}
-
-impl AuditChains for ChainsService {
+impl AuditChains for Service {
     async fn report_chain(
         &self,
         call: Call,

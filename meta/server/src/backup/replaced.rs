@@ -5,8 +5,8 @@
 //! member is silent. They are less trusted: their word stops the replicas, but discards nothing.
 
 use super::next_journal::NextJournal;
-use crate::MetaServer;
 use crate::groups::Leaders;
+use crate::{MetaServer, Service};
 use futures::future::join;
 use futures::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::env::{Address, sleep};
@@ -34,12 +34,7 @@ const ASKED_MAX: usize = 32;
 /// One hostile host must not stop the metadata servers.
 const WITNESS_HOSTS_MIN: usize = 2;
 
-#[derive(Clone)]
-pub(crate) struct RecoveryService {
-    pub(crate) server: Arc<MetaServer>,
-}
-
-impl Recovery for RecoveryService {
+impl Recovery for Service {
     async fn check_replica(
         &self,
         _: Call,

@@ -2,7 +2,7 @@
 
 use super::HostedReplica;
 use crate::groups::layout::was_dropped;
-use crate::{MetaServer, disk};
+use crate::{Service, disk};
 use bytes::Bytes;
 use mooseng_core::env::{Body, sleep};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
@@ -28,17 +28,12 @@ const PIECE_BYTES_MAX: u32 = 4 << 20;
 /// The delay that buggify may add to a message.
 const BUGGIFY_DELAY: Duration = Duration::from_millis(15);
 
-#[derive(Clone)]
-pub(crate) struct RaftService {
-    pub(crate) server: Arc<MetaServer>,
-}
-
 /// The number in the caller's certificate.
 pub(crate) fn sender(call: &Call) -> Result<ServerId, Status> {
     call.claims()?.principal.server().ok_or_else(|| Status::new(Code::Denied, "only a server may do this"))
 }
 
-impl Raft for RaftService {
+impl Raft for Service {
     async fn step(&self, call: Call, request: RaftMessage) {
         let Ok(sender) = sender(&call) else { return };
         self.server.conditions.lock().on_report(sender, request.condition.unwrap_or_default());
