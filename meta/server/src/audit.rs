@@ -18,7 +18,7 @@ use mooseng_core::id::{ServerId, SessionId};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::namespace::{Outcome, Refusal};
 use mooseng_core::random::Rng;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_meta_service::exports::Requester;
 use mooseng_net::proto::audit::{AuditNote, NoteKind, NotePage, NotePosition, NotesRequest};
 use mooseng_net::proto::metadata::TenantLimit;
@@ -50,13 +50,9 @@ impl Notes {
     }
 
     fn push(&self, note: AuditNote) {
-        lock(&self.ring).push(note);
-        let _ = lock(&self.changed).try_send(());
+        self.ring.lock().push(note);
+        let _ = self.changed.lock().try_send(());
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 fn encode_counter(next: u64) -> Bytes {
@@ -73,7 +69,7 @@ async fn read_counter(env: &Env) -> Option<u64> {
 
 async fn keep_counter(env: Env, ring: Arc<Mutex<NoteRing>>, mut changes: mpsc::Receiver<()>) {
     while changes.next().await.is_some() {
-        let next = lock(&ring).next();
+        let next = ring.lock().next();
         // After a failure, the next restart only reports too small a loss.
         let _ = write_counter(&env, next).await;
         sleep(&env, COUNTER_PAUSE).await;
@@ -105,7 +101,7 @@ impl Notes {
     }
 
     pub(crate) fn notes_since(&self, request: NotesRequest) -> NotePage {
-        lock(&self.ring).page(&request.positions, self.env.clock().wall().0)
+        self.ring.lock().page(&request.positions, self.env.clock().wall().0)
     }
 
     /// Notes a mount's request if its export has refused it, or wants its opens.
@@ -127,14 +123,14 @@ impl Notes {
         if let (Some(who), &Err(refusal)) = (&call.who, outcome)
             && (refusal.is_over_quota() || refusal == Refusal::TooManyLocks)
         {
-            lock(&self.limits).add(&who.principal, refusal.to_string(), uid, self.env.clock().now());
+            self.limits.lock().add(&who.principal, refusal.to_string(), uid, self.env.clock().now());
         }
     }
 
     /// Notes for `status` and the audit log that a tenant has met a limit of which no log has a trace.
     pub(crate) fn note_refusal(&self, principal: &Principal, uid: Option<u32>, limit: TenantLimit) {
         let Some((action, why)) = limits::describe(limit) else { return };
-        lock(&self.limits).add(principal, why.to_owned(), uid, self.env.clock().now());
+        self.limits.lock().add(principal, why.to_owned(), uid, self.env.clock().now());
         self.note(AuditNote {
             kind: NoteKind::Denied.into(),
             principal: principal.to_string(),
@@ -146,7 +142,7 @@ impl Notes {
     }
 
     pub(crate) fn limited_tenants(&self) -> Vec<String> {
-        lock(&self.limits).lines(self.env.clock().now())
+        self.limits.lock().lines(self.env.clock().now())
     }
 
     /// The log has the changes of an operator's session. Only this note tells whose session it is.

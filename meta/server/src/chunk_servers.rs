@@ -96,7 +96,7 @@ impl MetaServer {
         let now = self.now();
         let tables = self.tables(GroupId::ROOT);
         let (servers, mut lists, mut pools) = tables.with_registry(|registry| {
-            let mut disks = tables.disks();
+            let mut disks = tables.disks.lock();
             disks.refresh(&state, registry, now);
             let servers = if request.known.is_none() { statuses(&state, registry, now) } else { Vec::new() };
             (servers, request.known.map(|known| disks.lists.changes_since(known)), disks.pools.clone())
@@ -221,7 +221,8 @@ impl MetaServer {
         }
         let idle = self.presence.lock().idle_groups().into_iter().map(GroupId).collect();
         let others = self.known_groups.all().into_iter().skip(1);
-        tables.workers().next_round(worker, others, &idle, now).into_iter().map(|group| group.0).collect()
+        let groups = tables.workers.lock().next_round(worker, others, &idle, now);
+        groups.into_iter().map(|group| group.0).collect()
     }
 }
 

@@ -23,7 +23,7 @@ use futures::stream::{self, StreamExt};
 use mooseng_core::env::Address;
 use mooseng_core::id::{GroupId, PartId, SLOTS, ServerId, SliceId, Slot};
 use mooseng_core::namespace::SliceInfo;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::{plant, probe};
 use mooseng_meta_state::{CrossCheck, SlotSet, State, defects};
 use mooseng_net::convert;
@@ -222,13 +222,13 @@ impl PartCheck<'_> {
         self.locate(object.as_slice()).await?;
         let listings: Vec<_> = self.addresses.keys().map(|server| self.list(*server, verify)).collect();
         stream::iter(listings).buffer_unordered(SERVERS_MAX).count().await;
-        let suspects = self.table().suspects(self.state);
+        let suspects = self.table.lock().suspects(self.state);
         let mut damaged = Vec::new();
         for batch in suspects.chunks(SLICES_MAX) {
             damaged.extend(self.confirm(batch).await?);
         }
         let is_checked = |slice: SliceId| self.slots.contains(&slice.slot());
-        let table = self.table();
+        let table = self.table.lock();
         let repaired = table.repaired(&damaged).into_iter().filter(|(part, _)| is_checked(part.slice));
         report
             .repaired
@@ -241,16 +241,9 @@ impl PartCheck<'_> {
         Ok(())
     }
 
-    fn table(&self) -> MutexGuard<'_, PartTable> {
-        self.table.lock()
-    }
-
-    fn silent(&self) -> MutexGuard<'_, BTreeSet<ServerId>> {
-        self.silent.lock()
-    }
-
     fn client(&self, server: ServerId) -> Option<ChunkClient> {
-        let (address, process) = self.addresses.get(&server).filter(|_| !self.silent().contains(&server))?;
+        let (address, process) =
+            self.addresses.get(&server).filter(|_| !self.silent.lock().contains(&server))?;
         Some(ChunkClient::new(self.leader.channels.to_server(address, *process)))
     }
 
@@ -258,13 +251,13 @@ impl PartCheck<'_> {
     async fn list(&self, server: ServerId, verify: bool) {
         let mut request = InventoryRequest { server: server.0, ..Default::default() };
         while let Some(client) = self.client(server) {
-            let Some(after) = self.table().skip_to_next(request.after) else { return };
+            let Some(after) = self.table.lock().skip_to_next(request.after) else { return };
             request.after = after;
             let Ok(page) = self.leader.repeat(|deadline| client.inventory(&request, deadline)).await else {
-                self.silent().insert(server);
+                self.silent.lock().insert(server);
                 return;
             };
-            let listed = self.table().enter(self.state, server, &page.parts);
+            let listed = self.table.lock().enter(self.state, server, &page.parts);
             let checks: Vec<_> = listed.iter().map(|part| self.check_listed(*part, server, verify)).collect();
             stream::iter(checks).buffer_unordered(VERIFYING_MAX).count().await;
             let last = page.parts.last().map(|last| PartName {
@@ -283,7 +276,7 @@ impl PartCheck<'_> {
     async fn check_listed(&self, part: PartId, server: ServerId, verify: bool) {
         let Some(info) = self.state.data.slice(part.slice) else { return };
         if !verify || self.verify(&info, part, server).await.is_none() {
-            self.table().mark_intact(part);
+            self.table.lock().mark_intact(part);
         }
     }
 
@@ -301,8 +294,8 @@ impl PartCheck<'_> {
         let fault =
             reply.map_or(Some(PartFault::Unreachable(server)), |reply| PartFault::of(&reply, info, server));
         match fault {
-            Some(PartFault::Damaged(_)) => self.table().mark_damaged(part, server),
-            Some(PartFault::Unreachable(_)) => _ = self.silent().insert(server),
+            Some(PartFault::Damaged(_)) => self.table.lock().mark_damaged(part, server),
+            Some(PartFault::Unreachable(_)) => _ = self.silent.lock().insert(server),
             _ => {}
         }
         fault
@@ -367,7 +360,7 @@ impl PartCheck<'_> {
                 faults.push((index, PartFault::Unassigned));
                 continue;
             };
-            let known = self.table().known(self.state, part, server);
+            let known = self.table.lock().known(self.state, part, server);
             let fault = match known {
                 Some(fault) => fault,
                 None => self.verify(&info, part, server).await,

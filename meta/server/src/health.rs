@@ -104,13 +104,13 @@ impl Health {
             registry.clone()
         });
         let progress = tables.with_progress(|progress| *progress);
-        let rewrites_stalled_ms = tables.stages().report.stalled.as_millis() as u64;
+        let rewrites_stalled_ms = tables.stages.lock().report.stalled.as_millis() as u64;
         let mut report = LeaderReport {
             chunk_servers: chunk_servers(&state, &registry, now),
             buckets: registry.buckets.health(&state, now),
             garbage: state.data.garbage_count() as u64,
             repaired: progress.repaired,
-            misplaced: tables.misplaced().clone(),
+            misplaced: tables.misplaced.lock().clone(),
             bytes: state.data.usage().stored,
             bytes_dead: state.data.usage().dead,
             remote_slices: state.remote_slices_count() as u64,
@@ -180,7 +180,7 @@ impl Health {
     }
 
     fn format_usage(&self, state: &State) -> Vec<FormatUsage> {
-        let stages = self.tables(state.layout.group()).stages();
+        let stages = self.tables(state.layout.group()).stages.lock();
         let formats = state.data.format_totals().map(|(format, total)| FormatUsage {
             format: format.to_raw(),
             slices: total.slices,

@@ -136,13 +136,13 @@ pub(super) async fn run(server: Arc<MetaServer>, group: GroupId) {
             continue;
         }
         server.backups.close_idle_images(group).await;
-        tables.volume_images().close_idle(&server.env);
+        tables.volume_images.lock().close_idle(&server.env);
         let Ok(handle) = server.replicas.serving(group) else { continue };
         let Ok((view, state)) = handle.copy().await else { continue };
         let term = view.answer.term;
         if cursor.take_if(|cursor| !leads(&view) || cursor.leadership.term != term).is_some() {
             tables.with_progress(|progress| *progress = MaintenanceProgress::default());
-            *tables.stages() = StageTable::default();
+            *tables.stages.lock() = StageTable::default();
             *tables.tolerance.lock() = Default::default();
         }
         if !leads(&view) {

@@ -8,7 +8,7 @@ use announcements::Announcements;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::GroupId;
 use mooseng_core::identity::Principal;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::State;
 use mooseng_meta_state::hosts::HostCommand;
@@ -35,21 +35,17 @@ impl MetaloggerState {
     pub(crate) fn new(env: &Env) -> Self {
         Self { announcements: Mutex::new(Announcements::new(env.clock().now())), is_tidied: false.into() }
     }
-
-    fn announcements(&self) -> MutexGuard<'_, Announcements> {
-        self.announcements.lock()
-    }
 }
 
 impl MetaServer {
     /// The metaloggers that `root` has a certificate of, or that this server has heard.
     pub(crate) fn metaloggers(&self, root: &State) -> Vec<MetaloggerStatus> {
-        let announcements = self.metalogger_state.announcements();
+        let announcements = self.metalogger_state.announcements.lock();
         announcements.list(root.metaloggers(), |name| root.hosts.is_revoked(name), self.now())
     }
 
     fn member_addresses(&self) -> Vec<String> {
-        self.addresses().values().map(ToString::to_string).collect()
+        self.addresses.lock().values().map(ToString::to_string).collect()
     }
 
     /// Retained entries take only the memory that the states leave free, so they never cause a refusal.
@@ -99,7 +95,7 @@ impl Metaloggers for Service {
         let sender = call.claims()?;
         let report = announcements::checked(convert::required("report", request.report)?)?;
         let now = server.now();
-        let is_due = server.metalogger_state.announcements().insert(&sender.principal, report, now);
+        let is_due = server.metalogger_state.announcements.lock().insert(&sender.principal, report, now);
         if is_due && let Ok((_, _, root)) = server.leading().await {
             // The cluster may not have issued the certificate. Its record keeps a dead metalogger in the list.
             let is_recorded = root.metaloggers().any(|known| *known == sender.principal);

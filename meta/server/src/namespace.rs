@@ -113,7 +113,7 @@ impl MetadataService {
     }
 
     fn count_load(&self, slot: Slot, kind: SlotUse) {
-        self.server.slot_loads().count(slot, kind);
+        self.server.slot_loads.lock().count(slot, kind);
         if let Some(recorder) = self.server.env.recorder() {
             recorder.count_slot(slot, kind);
         }

@@ -6,7 +6,7 @@ pub(crate) mod rejoin;
 pub(crate) mod supervisor;
 
 use mooseng_core::id::{GroupId, ReplicaId};
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_net::rpc::{Code, Status};
 use mooseng_storage::{Manifest, SnapshotReader};
@@ -44,18 +44,10 @@ impl ReplicaTable {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, HostedReplica>> {
-        self.replicas.lock()
-    }
-
-    fn snapshots(&self) -> MutexGuard<'_, BTreeMap<GroupId, OpenSnapshot>> {
-        self.snapshots.lock()
-    }
-
     pub(super) fn set(&self, group: GroupId, replica: HostedReplica) {
         // An open snapshot belongs to the previous replica.
-        self.snapshots().remove(&group);
-        let mut replicas = self.lock();
+        self.snapshots.lock().remove(&group);
+        let mut replicas = self.replicas.lock();
         replicas.insert(group, if self.are_replaced() { HostedReplica::Starting } else { replica });
     }
 
@@ -70,12 +62,13 @@ impl ReplicaTable {
     }
 
     pub(super) fn get(&self, group: GroupId) -> Option<HostedReplica> {
-        self.lock().get(&group).cloned()
+        self.replicas.lock().get(&group).cloned()
     }
 
     /// The groups that have a replica here, or need one.
     pub(super) fn groups(&self) -> Vec<GroupId> {
-        self.lock()
+        self.replicas
+            .lock()
             .iter()
             .filter(|(_, replica)| !matches!(replica, HostedReplica::Absent))
             .map(|(group, _)| *group)
@@ -96,14 +89,14 @@ impl ReplicaTable {
     }
 
     pub(super) fn snapshot(&self, group: GroupId, index: u64) -> Option<OpenSnapshot> {
-        self.snapshots().get(&group).filter(|open| open.1.index == index).cloned()
+        self.snapshots.lock().get(&group).filter(|open| open.1.index == index).cloned()
     }
 
     pub(super) fn drop_snapshot(&self, group: GroupId, index: u64) {
-        self.snapshots().retain(|other, open| (*other, open.1.index) != (group, index));
+        self.snapshots.lock().retain(|other, open| (*other, open.1.index) != (group, index));
     }
 
     pub(super) fn keep_snapshot(&self, group: GroupId, open: OpenSnapshot) {
-        self.snapshots().insert(group, open);
+        self.snapshots.lock().insert(group, open);
     }
 }

@@ -133,7 +133,7 @@ impl Sessions {
         (group, handle): (GroupId, FileServiceHandle),
         session: SessionId,
     ) -> Result<FileServiceHandle, Status> {
-        if group != GroupId::ROOT && !self.tables(group).registered().contains(&session) {
+        if group != GroupId::ROOT && !self.tables(group).registered.lock().contains(&session) {
             Box::pin(self.register(group, &handle, session)).await?;
         }
         Ok(handle)
@@ -161,7 +161,7 @@ impl Sessions {
             let command = GroupCommand::RegisterSession { session, nonce, caches, map_index: found.index };
             log_registration(handle, command).await?;
         }
-        let mut registered = self.tables(group).registered();
+        let mut registered = self.tables(group).registered.lock();
         if registered.len() as u64 >= state.config().sessions_max {
             registered.clear();
         }

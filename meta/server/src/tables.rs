@@ -8,7 +8,7 @@ use crate::snapshots::SweepProgress;
 use crate::volumes::VolumeImages;
 use mooseng_core::extent::EXTENT_BYTES;
 use mooseng_core::id::SessionId;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_meta_maintenance::compaction::{CompactionConfig, Planner};
 use mooseng_meta_maintenance::disk_lists::ListedDisks;
 use mooseng_meta_maintenance::health::{HealthCounter, ToleranceTracker};
@@ -22,13 +22,15 @@ pub(super) struct LeaderTables {
     registry: Mutex<Registry>,
     progress: Mutex<MaintenanceProgress>,
     /// The lists that the root group's leader sends, or that another leader has received.
-    disks: Mutex<ListedDisks>,
-    misplaced: Mutex<BTreeMap<u32, u64>>,
+    /// Locked after the registry, never before it.
+    pub(super) disks: Mutex<ListedDisks>,
+    /// As in `LeaderReport`.
+    pub(super) misplaced: Mutex<BTreeMap<u32, u64>>,
     /// Only the root group uses it.
-    workers: Mutex<WorkerTable>,
-    stages: Mutex<StageTable>,
-    images: Mutex<ImageTable>,
-    volume_images: Mutex<VolumeImages>,
+    pub(super) workers: Mutex<WorkerTable>,
+    pub(super) stages: Mutex<StageTable>,
+    pub(super) images: Mutex<ImageTable>,
+    pub(super) volume_images: Mutex<VolumeImages>,
     pub(super) planner: Arc<Mutex<Planner>>,
     pub(super) health: Arc<Mutex<HealthCounter>>,
     pub(super) tolerance: Arc<Mutex<ToleranceTracker>>,
@@ -40,9 +42,9 @@ pub(super) struct LeaderTables {
     /// The root group's leader holds this while the barrier of a backup or a restore point runs.
     pub(super) barrier_turn: Arc<futures::lock::Mutex<()>>,
     /// A cache of the sessions that this group has registered. The root group does not use it.
-    registered: Mutex<BTreeSet<SessionId>>,
-    claims: Mutex<AllowanceClaims>,
-    cap_reporter: Mutex<CapReporter>,
+    pub(super) registered: Mutex<BTreeSet<SessionId>>,
+    pub(super) claims: Mutex<AllowanceClaims>,
+    pub(super) cap_reporter: Mutex<CapReporter>,
     pub(super) sweep: Mutex<SweepProgress>,
 }
 
@@ -81,43 +83,5 @@ impl LeaderTables {
 
     pub(super) fn with_registry<T>(&self, access: impl FnOnce(&mut Registry) -> T) -> T {
         access(&mut self.registry.lock())
-    }
-
-    /// Locked after the registry, never before it.
-    pub(super) fn disks(&self) -> MutexGuard<'_, ListedDisks> {
-        self.disks.lock()
-    }
-
-    /// As in `LeaderReport`.
-    pub(super) fn misplaced(&self) -> MutexGuard<'_, BTreeMap<u32, u64>> {
-        self.misplaced.lock()
-    }
-
-    pub(super) fn workers(&self) -> MutexGuard<'_, WorkerTable> {
-        self.workers.lock()
-    }
-
-    pub(super) fn stages(&self) -> MutexGuard<'_, StageTable> {
-        self.stages.lock()
-    }
-
-    pub(super) fn images(&self) -> MutexGuard<'_, ImageTable> {
-        self.images.lock()
-    }
-
-    pub(super) fn volume_images(&self) -> MutexGuard<'_, VolumeImages> {
-        self.volume_images.lock()
-    }
-
-    pub(super) fn claims(&self) -> MutexGuard<'_, AllowanceClaims> {
-        self.claims.lock()
-    }
-
-    pub(super) fn cap_reporter(&self) -> MutexGuard<'_, CapReporter> {
-        self.cap_reporter.lock()
-    }
-
-    pub(super) fn registered(&self) -> MutexGuard<'_, BTreeSet<SessionId>> {
-        self.registered.lock()
     }
 }

@@ -16,7 +16,7 @@ use mooseng_core::event::Event;
 use mooseng_core::id::GroupId;
 use mooseng_core::plant;
 use mooseng_core::random::Rng;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_meta_maintenance::upgrade::RestartPlanner;
 use mooseng_meta_raft::ambiguity::ReplicaHealth;
 use mooseng_meta_raft::handle::GroupView;
@@ -50,14 +50,6 @@ impl UpgradeState {
         let incarnation = env.rng("metadata server life", env.clock().now().as_nanos()).word();
         let (planner, obstacle, is_permitting) = Default::default();
         Self { incarnation, deciding: futures::lock::Mutex::new(()), planner, obstacle, is_permitting }
-    }
-
-    fn planner(&self) -> MutexGuard<'_, RestartPlanner> {
-        self.planner.lock()
-    }
-
-    fn obstacle(&self) -> MutexGuard<'_, String> {
-        self.obstacle.lock()
     }
 }
 
@@ -131,7 +123,7 @@ impl Process for UpgradeService {
 impl Upgrade for UpgradeService {
     async fn upgrade_status(&self, _: Call, _: UpgradeStatusRequest) -> Result<UpgradeStatusReply, Status> {
         let (survey, _) = self.survey(None, SURVEY_TIMEOUT).await?;
-        let obstacle = self.state.obstacle().clone();
+        let obstacle = self.state.obstacle.lock().clone();
         let (level, leader) = (survey.level.get().into(), survey.leader.0);
         Ok(UpgradeStatusReply { level, leader, servers: survey.servers, obstacle })
     }
@@ -146,7 +138,7 @@ impl Upgrade for UpgradeService {
         let raised = level > survey.level;
         if raised {
             self.check_unchanged(&survey).await?;
-            self.state.planner().start_over();
+            self.state.planner.lock().start_over();
             self.group()?.propose(CommandKind::RaiseLevel { level }).await?;
             self.env.note(Event::Info(format!("the cluster now writes the formats of level {level}")));
         }

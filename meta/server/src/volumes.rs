@@ -206,7 +206,7 @@ impl CalledVolume<'_> {
         {
             return Ok(VolumeReply::Failed(VolumeError::Refused(federation::HAS_SNAPSHOTS.to_owned())));
         }
-        self.server.slot_loads().count(self.volume.slot(), SlotUse::Change);
+        self.server.slot_loads.lock().count(self.volume.slot(), SlotUse::Change);
         let mut step = VolumeStep { volume: self.volume, session, recalled: BTreeSet::new(), command };
         for _ in 0..PROPOSALS_MAX {
             let client = ClientState { requester: self.requester.clone(), ..ClientState::default() };

@@ -19,14 +19,14 @@ pub(super) enum Next {
 
 impl EventStore {
     pub(super) fn oldest(&self) -> Cursor {
-        let synced = self.synced();
+        let synced = self.synced.lock();
         Cursor { offset: synced.files.front().map_or(0, |file| file.start), ..synced.head.cursor }
     }
 
     /// Stops after the line that reaches `bytes_max`, or at the end of a file.
     pub(super) async fn read(&self, after: Cursor, bytes_max: u64) -> Result<Next, DiskError> {
         let (head, file) = {
-            let synced = self.synced();
+            let synced = self.synced.lock();
             (synced.head.cursor, synced.files.iter().find(|file| after.offset < file.end()).cloned())
         };
         let gap = |offset, reason| Next::Gap { resume: Cursor { offset, ..head }, reason };

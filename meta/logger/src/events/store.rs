@@ -12,7 +12,7 @@ use futures::lock::Mutex as TaskMutex;
 use mooseng_core::age::ClockHistory;
 use mooseng_core::env::{DiskError, Env, File, OpenMode};
 use mooseng_core::random::Rng;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::WallTime;
 use serde_json::Value;
 use std::collections::VecDeque;
@@ -49,7 +49,7 @@ pub struct EventStore {
     pub(super) env: Env,
     config: EventsConfig,
     clock: Arc<SavedClock>,
-    synced: Arc<Mutex<Synced>>,
+    pub(super) synced: Arc<Mutex<Synced>>,
     /// The file that gets the next round. Its lock also orders removals.
     writer: Arc<TaskMutex<Option<Appending>>>,
     pub(super) names: Arc<TaskMutex<Names>>,
@@ -107,29 +107,25 @@ impl EventStore {
         Ok(store)
     }
 
-    pub(super) fn synced(&self) -> MutexGuard<'_, Synced> {
-        self.synced.lock()
-    }
-
     /// What the last round was appended with.
     pub fn positions(&self) -> Option<Value> {
-        Some(self.synced().positions.clone()).filter(|positions| !positions.is_null())
+        Some(self.synced.lock().positions.clone()).filter(|positions| !positions.is_null())
     }
 
     pub fn head(&self) -> Head {
-        self.synced().head
+        self.synced.lock().head
     }
 
     /// The files with their synced lengths, oldest first.
     pub fn files(&self) -> Vec<EventFile> {
-        self.synced().files.iter().cloned().collect()
+        self.synced.lock().files.iter().cloned().collect()
     }
 
     /// Resolves when there is a line after `cursor`.
     pub(super) async fn wait_beyond(&self, cursor: Cursor) {
         let (sender, receiver) = oneshot::channel();
         {
-            let mut synced = self.synced();
+            let mut synced = self.synced.lock();
             if synced.head.cursor != cursor {
                 return;
             }
@@ -158,7 +154,7 @@ impl EventStore {
                 Err(error) => return Err(error),
             }
         };
-        let mut synced = self.synced();
+        let mut synced = self.synced.lock();
         synced.files.pop_back_if(|newest| newest.start == file.start);
         synced.files.push_back(file);
         synced.head = head;
@@ -222,7 +218,7 @@ impl EventStore {
     }
 
     async fn remove_expired(&self, clock: &ClockHistory) -> Result<(), DiskError> {
-        let is_expired = || self.config.is_oldest_expired(&self.synced().files, clock);
+        let is_expired = || self.config.is_oldest_expired(&self.synced.lock().files, clock);
         while is_expired() && self.remove_oldest().await? {}
         Ok(())
     }
@@ -230,14 +226,14 @@ impl EventStore {
     /// The newest file stays: it has the positions and the last hash.
     async fn remove_oldest(&self) -> Result<bool, DiskError> {
         let path = {
-            let synced = self.synced();
+            let synced = self.synced.lock();
             if synced.files.len() < 2 {
                 return Ok(false);
             }
             synced.files[0].path()
         };
         remove_if_exists(&self.env, &path).await?;
-        self.synced().files.pop_front();
+        self.synced.lock().files.pop_front();
         // Otherwise a crash could keep this file and lose a later one, which would look like tampering.
         self.env.disk().sync_dir(DIRECTORY).await?;
         Ok(true)

@@ -30,7 +30,8 @@ use std::sync::Arc;
 
 impl BackupService {
     pub(crate) async fn close_idle_images(&self, group: GroupId) {
-        let idle = self.tables(group).images().expire(self.now(), self.config.maintenance.image_idle_max);
+        let idle =
+            self.tables(group).images.lock().expire(self.now(), self.config.maintenance.image_idle_max);
         self.close_images(idle).await;
     }
 
@@ -146,9 +147,9 @@ impl BackupService {
         let (group, _) = self.named_group(request.group)?;
         let (handle, view, state) = self.confirmed(group).await?;
         let tables = self.tables(group);
-        let replaced = tables.images().close(request.image);
+        let replaced = tables.images.lock().close(request.image);
         self.close_images(replaced).await;
-        if tables.images().is_full(env.clock().now()) {
+        if tables.images.lock().is_full(env.clock().now()) {
             // A barrier would retry `Overloaded` while the other groups pause.
             return Err(Status::unavailable("too many backups and checks are running"));
         }
@@ -182,7 +183,7 @@ impl BackupService {
         };
         let backup = barrier.and_then(|barrier| barrier.backup).unwrap_or(info.index);
         let reader = ImageReader::new(state, config.driver.image_chunk_bytes);
-        let closed = tables.images().open(image, reader, backup, now);
+        let closed = tables.images.lock().open(image, reader, backup, now);
         self.close_images(closed).await;
         let idle_ms = config.maintenance.image_idle_max.min(REPLACE_AFTER).as_millis() as u64;
         Ok(OpenImageReply { image, info: Some(info), share, idle_ms })
@@ -217,7 +218,7 @@ impl Backup for BackupService {
     async fn read_image(&self, _: Call, request: ReadImageRequest) -> Result<(ReadImageReply, Body), Status> {
         let group = if request.group == 0 { GroupId::ROOT } else { self.named_group(request.group)?.0 };
         let (env, tables) = (&self.env, self.tables(group));
-        let reader = tables.images().get(request.image, env.clock().now());
+        let reader = tables.images.lock().get(request.image, env.clock().now());
         let reader = reader.ok_or_else(|| Status::new(Code::NotHere, "image: not open on this server"))?;
         let read = move || {
             let mut reader = reader.lock();
@@ -231,7 +232,7 @@ impl Backup for BackupService {
             return Err(Status::invalid("ordinal: must name the next chunk or the latest one"));
         };
         if last {
-            tables.images().finish(request.image);
+            tables.images.lock().finish(request.image);
         }
         Ok((ReadImageReply { last }, Body::Bytes(chunk)))
     }

@@ -213,8 +213,9 @@ impl Leaders {
     ) -> Result<ListHeartbeatsReply, Status> {
         let (_, view, root) = self.confirmed(GroupId::ROOT).await?;
         let tables = self.tables(GroupId::ROOT);
-        let mut reply = self
-            .with_registry(|registry| describe(&root, registry, &mut tables.disks(), request, self.now()));
+        let mut reply = self.with_registry(|registry| {
+            describe(&root, registry, &mut tables.disks.lock(), request, self.now())
+        });
         if !view.is_changing_voters {
             reply.members = view.answer.members.encode();
             let servers = root.layout.servers_of(GroupId(request.group), &view.answer.members);
@@ -261,14 +262,14 @@ impl Leaders {
         // An older reply must not undo a newer one.
         let _alone = tables.changing_modes.lock().await;
         let (handle, view, state) = self.leading_group(group, handle).await?;
-        let lists = tables.disks().lists.clone();
+        let lists = tables.disks.lock().lists.clone();
         let request = tables.with_registry(|registry| request_of(&state, registry, &lists));
         let root =
             self.fetch_heartbeats(request).await.filter(|root| root.generation == state.backups.generation());
         let root = root.ok_or_else(|| Status::unavailable("the root group does not answer"))?;
         let lists = lists.updated(root.lists.as_ref());
         let lists = lists.map_err(|field| Status::new(Code::Internal, format!("{field}: malformed")))?;
-        tables.disks().lists = lists.clone();
+        tables.disks.lock().lists = lists.clone();
         let servers = root.placement.iter().copied().map(ServerId).collect();
         if let Ok(root) = Members::decode(root.members.clone()) {
             handle.notify(Input::Follow(Box::new(Template {

@@ -10,7 +10,6 @@ use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::{GroupId, InodeId, ServerId};
 use mooseng_core::plant;
 use mooseng_core::slot_table::Ownership;
-use mooseng_core::sync::MutexGuard;
 use mooseng_meta_maintenance::trash::{GroupTrash, is_deleting};
 use mooseng_meta_raft::quiescence::Presence;
 use mooseng_meta_state::quota::Restrictions;
@@ -18,7 +17,7 @@ use mooseng_meta_state::{GROUPS_MAX, State};
 use mooseng_net::convert;
 use mooseng_net::proto::groups::{GroupReport, GroupReports, GroupsClient, ReplicaPresence, ServerHeartbeat};
 use mooseng_net::slot_map::put_line;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Max reports in one message, and max slot moves.
@@ -62,10 +61,6 @@ pub(super) async fn send_heartbeats(server: Arc<MetaServer>) {
 }
 
 impl Leaders {
-    pub(crate) fn addresses(&self) -> MutexGuard<'_, BTreeMap<ServerId, Address>> {
-        self.addresses.lock()
-    }
-
     /// The running server that claims to lead a group other than the root.
     pub(crate) fn leader_of(&self, group: GroupId) -> Option<ServerId> {
         let presence = self.presence.lock();
@@ -75,14 +70,14 @@ impl Leaders {
     /// Where a server without a replica sends the callers of a group.
     pub(crate) fn leader_hint(&self, group: GroupId) -> Option<Address> {
         let leader = self.presence.lock().leading_peer(group)?;
-        self.addresses().get(&leader).cloned()
+        self.addresses.lock().get(&leader).cloned()
     }
 
     /// The addresses of a group's replicas, if its leader has reported them.
     pub(crate) fn reported_servers(&self, group: GroupId) -> Option<Vec<Address>> {
         let mut servers: BTreeSet<ServerId> = self.known_groups.reports().servers(group)?.collect();
         servers.extend(self.leader_of(group));
-        let addresses = self.addresses();
+        let addresses = self.addresses.lock();
         Some(servers.iter().filter_map(|server| addresses.get(server).cloned()).collect())
     }
 }
@@ -90,7 +85,7 @@ impl Leaders {
 impl MetaServer {
     fn peer_clients(&self) -> Vec<GroupsClient> {
         let peers =
-            self.addresses().clone().into_iter().filter(|(server, _)| *server != self.identity.server);
+            self.addresses.lock().clone().into_iter().filter(|(server, _)| *server != self.identity.server);
         peers.map(|(server, address)| GroupsClient::new(self.channels.to_server(&address, server))).collect()
     }
 
@@ -118,7 +113,7 @@ impl MetaServer {
 
     /// A server must refuse these principals even while its replica of the root group lags, or has no working disk.
     fn send_revoked(&self, peer: ServerId) {
-        let Some(address) = self.addresses().get(&peer).cloned() else { return };
+        let Some(address) = self.addresses.lock().get(&peer).cloned() else { return };
         let reports = GroupReports {
             generation: self.known_groups.generation(),
             revoked: self.admission.revoked.list_unless_known(0),
@@ -176,7 +171,7 @@ impl MetaServer {
                 };
                 self.with_registry(|registry| registry.trash.report(group, trash, self.now()));
                 if report.has_backlog {
-                    self.tables(GroupId::ROOT).workers().report_backlog(group, self.now());
+                    self.tables(GroupId::ROOT).workers.lock().report_backlog(group, self.now());
                 }
             }
             self.known_groups.add_report(report);

@@ -8,7 +8,7 @@ use mooseng_core::env::{async_trait, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::identity::{MasterKey, Principal};
 use mooseng_core::probe;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_state::State;
 use mooseng_meta_state::hosts::{HostCommand, RotationProgress, RotationStage};
@@ -49,10 +49,6 @@ pub(crate) struct AuthorityState {
     progress: Mutex<RotationProgress>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
-}
-
 impl AuthorityState {
     pub(crate) fn new(report_window: Duration) -> Self {
         let progress = Mutex::new(RotationProgress::new(report_window));
@@ -88,7 +84,7 @@ impl HostsService {
     async fn advance_rotation(&self) -> Result<(), Status> {
         let (_, view, state) = self.leading().await?;
         let version = state.authorities().map_or(0, |authorities| authorities.version);
-        lock(&self.authority.progress).observe(view.answer.term, version, self.now());
+        self.authority.progress.lock().observe(view.answer.term, version, self.now());
         let steps = state.hosts.rotation().steps;
         if state.keys_to_reseal().next().is_some() {
             return self.keys.reseal_keys(&state).await;
@@ -101,10 +97,10 @@ impl HostsService {
             self.save_master_key(steps, false).await?;
         }
         let now = self.now();
-        if !lock(&self.authority.progress).may_advance(&state, &view.answer.members, now) {
+        if !self.authority.progress.lock().may_advance(&state, &view.answer.members, now) {
             return Ok(());
         }
-        let skipped = lock(&self.authority.progress).awaited(&state);
+        let skipped = self.authority.progress.lock().awaited(&state);
         self.commit_hosts(HostCommand::AdvanceRotation { steps }).await?;
         for (principal, why) in skipped {
             probe!("a forced rotation skips a member");
@@ -131,12 +127,12 @@ impl HostsService {
         let request = &SaveMasterKeyRequest { steps, forget: false };
         let deadline = self.now() + SAVE_TIMEOUT;
         let members = view.answer.members.iter().map(|(_, member)| member);
-        let missing = members.filter(|member| !lock(&self.authority.progress).has_master_key(member.server));
+        let missing = members.filter(|member| !self.authority.progress.lock().has_master_key(member.server));
         let calls = missing.map(|member| async move {
             let client = HostsClient::new(self.channels.to_server(&member.address, member.server));
             let result =
                 client.save_master_key(request, deadline).await.map(drop).map_err(|why| why.to_string());
-            lock(&self.authority.progress).report_master_key(member.server, result);
+            self.authority.progress.lock().report_master_key(member.server, result);
         });
         join_all(calls.collect::<Vec<_>>()).await;
     }
@@ -223,7 +219,7 @@ impl HostsService {
         if !self.config.master_keys.is_empty() {
             // A server that restarts replaces its own report.
             let process = caller.server().map_or(request.process, |server| server.0);
-            lock(&self.authority.progress).report(subject, process, request.version, self.now());
+            self.authority.progress.lock().report(subject, process, request.version, self.now());
         }
         Ok(state.authorities())
     }
@@ -235,11 +231,11 @@ impl HostsService {
     ) -> Result<RotationStatusReply, Status> {
         let signing = &state.hosts.authority().ok_or_else(super::signer::no_authority)?.certificate;
         let fingerprint = Bytes::copy_from_slice(&self.env.authority().fingerprint(signing).0);
-        let (record, awaited) = (state.hosts.rotation(), lock(&self.authority.progress).awaited(state));
+        let (record, awaited) = (state.hosts.rotation(), self.authority.progress.lock().awaited(state));
         // Without a master key, no task takes the next step.
         let stuck = (self.config.master_keys.is_empty()
             && state.hosts.rotation_stage() != RotationStage::Idle)
-            || lock(&self.authority.progress).is_stuck(state, view.answer.term, self.now());
+            || self.authority.progress.lock().is_stuck(state, view.answer.term, self.now());
         let member = |(principal, reason): (Principal, String)| AwaitedMember {
             host: state.hosts.host_of(&principal).map(|(_, host)| host.name.to_string()).unwrap_or_default(),
             principal: principal.to_string(),

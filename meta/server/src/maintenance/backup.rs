@@ -12,7 +12,8 @@ impl MaintenanceRound<'_> {
     /// Aborts the running backup if its image has been closed for a while. After an election it is open on another
     /// server, and the backup has that long to finish.
     pub(super) async fn abort_abandoned_backup(&self, unattended: &mut Option<(u64, Instant)>) {
-        let running = self.state.backups.running().filter(|index| !self.tables.images().has_index(*index));
+        let running =
+            self.state.backups.running().filter(|index| !self.tables.images.lock().has_index(*index));
         let earlier = unattended.filter(|(index, _)| Some(*index) == running);
         *unattended = earlier.or(running.map(|index| (index, self.now())));
         let Some((index, since)) = *unattended else { return };

@@ -18,7 +18,9 @@ async fn list(leadership: &Arc<Leadership>, bucket: ServerId, mut next: Option<P
     let server = &leadership.server;
     while let Some(from) = next {
         // The state must be copied before the page is requested.
-        let Some(round) = leadership.round().await else { return leadership.queues().listings.hurry(bucket) };
+        let Some(round) = leadership.round().await else {
+            return leadership.queues.lock().listings.hurry(bucket);
+        };
         next = round.list_objects(bucket, from).await;
         sleep(&server.env, if next == Some(from) { server.config.maintenance.pause } else { BUSY_PAUSE })
             .await;
@@ -29,14 +31,14 @@ impl MaintenanceRound<'_> {
     pub(super) fn start_listings(&self) {
         let rest_max = self.server.config.maintenance.listing_rest_max;
         let due = self.tables.with_registry(|registry| {
-            self.leadership.queues().listings.start(&self.state, registry, rest_max, self.now())
+            self.leadership.queues.lock().listings.start(&self.state, registry, rest_max, self.now())
         });
         for bucket in due {
             let leadership = self.leadership.clone();
             let first = self.state.owned_slots().min().map(|slot| (slot, None));
             self.server.env.spawn("list a bucket", async move {
                 list(&leadership, bucket, first).await;
-                leadership.queues().listings.finish(bucket, leadership.server.now());
+                leadership.queues.lock().listings.finish(bucket, leadership.server.now());
             });
         }
     }

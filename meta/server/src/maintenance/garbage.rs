@@ -69,7 +69,7 @@ impl MaintenanceRound<'_> {
         let round = collector.round(&self.state, self.now(), config.grace, config.garbage_max);
         let (targets, skipped): (Vec<_>, Vec<_>) =
             round.parts.iter().partition(|(server, _)| self.is_alive(**server));
-        skipped.into_iter().for_each(|(server, _)| self.leadership.queues().listings.hurry(*server));
+        skipped.into_iter().for_each(|(server, _)| self.leadership.queues.lock().listings.hurry(*server));
         let failed =
             join_all(targets.into_iter().map(|(server, parts)| self.delete_garbage(*server, parts))).await;
         let failed: Vec<ServerId> = failed.into_iter().flatten().collect();

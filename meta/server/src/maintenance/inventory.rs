@@ -79,7 +79,7 @@ async fn compare(
 impl MaintenanceRound<'_> {
     pub(super) fn start_inventories(&self) {
         let servers = self.tables.with_registry(|registry| {
-            self.leadership.queues().inventories.start(&self.state, registry, self.now())
+            self.leadership.queues.lock().inventories.start(&self.state, registry, self.now())
         });
         let stray_wait = self.stray_wait();
         for server in servers {
@@ -89,7 +89,7 @@ impl MaintenanceRound<'_> {
                 let mut effort = Effort::default();
                 effort.is_complete = compare(&leadership, state, server, &mut effort).await.is_some();
                 let now = leadership.server.now();
-                leadership.queues().inventories.finish(server, effort, stray_wait, now);
+                leadership.queues.lock().inventories.finish(server, effort, stray_wait, now);
             });
         }
     }
@@ -132,7 +132,7 @@ impl MaintenanceRound<'_> {
         found
             .strays
             .iter()
-            .for_each(|listed| self.leadership.queues().strays.found(server, listed.part, due));
+            .for_each(|listed| self.leadership.queues.lock().strays.found(server, listed.part, due));
         if !found.garbage.is_empty() {
             probe!("inventory scan finds garbage parts");
             let parts = Vec::from_iter(found.garbage.iter().map(|listed| listed.part));

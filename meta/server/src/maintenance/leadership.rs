@@ -7,7 +7,7 @@ use crate::MetaServer;
 use crate::chunk_servers::leads;
 use futures::lock::Mutex as TaskLock;
 use mooseng_core::id::{GroupId, SliceId};
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_meta_maintenance::buckets::ListingSchedule;
 use mooseng_meta_maintenance::compaction::ReadHistory;
 use mooseng_meta_maintenance::inventory::{Schedule, StrayQueue};
@@ -27,7 +27,7 @@ pub(super) struct Leadership {
     pub(super) strays_task: Arc<TaskLock<()>>,
     pub(super) purge_task: Arc<TaskLock<()>>,
     pub(super) stages_task: Arc<TaskLock<ReadHistory>>,
-    queues: Mutex<Queues>,
+    pub(super) queues: Mutex<Queues>,
 }
 
 #[derive(Default)]
@@ -53,10 +53,6 @@ impl Leadership {
             stages_task: Arc::default(),
             queues: Mutex::default(),
         }
-    }
-
-    pub(super) fn queues(&self) -> MutexGuard<'_, Queues> {
-        self.queues.lock()
     }
 
     /// A round on the current state. `None` if the term is over, or the group is too busy.

@@ -33,9 +33,9 @@ impl MaintenanceRound<'_> {
     /// succeeded, or `None` if the target was too busy to start it.
     pub(super) async fn rebuild(&self, order: &Order, urgency: u32, wait_ms_max: u32) -> Option<bool> {
         let slice = order.slice.slice;
-        *self.leadership.queues().rebuilding.entry(slice).or_default() += 1;
+        *self.leadership.queues.lock().rebuilding.entry(slice).or_default() += 1;
         let succeeded = self.rebuild_and_commit(order, urgency, wait_ms_max).await;
-        let rebuilding = &mut self.leadership.queues().rebuilding;
+        let rebuilding = &mut self.leadership.queues.lock().rebuilding;
         if let Some(count @ 2..) = rebuilding.remove(&slice) {
             rebuilding.insert(slice, count - 1);
         }
@@ -113,7 +113,7 @@ impl MaintenanceRound<'_> {
         self.tables.with_registry(|registry| registry.clear_damage(part, source));
         // After a repair, the old part is usually gone. If not, an inventory finds it.
         if order.reason != Reason::Missing {
-            self.leadership.queues().strays.moved(source, part, self.now() + self.stray_wait());
+            self.leadership.queues.lock().strays.moved(source, part, self.now() + self.stray_wait());
         }
     }
 

@@ -129,7 +129,7 @@ impl MaintenanceRound<'_> {
         };
         let (plan, updated) = self.compute(job).await;
         *crowding = updated;
-        *self.tables.misplaced() = crowding.misplaced_bytes().clone();
+        *self.tables.misplaced.lock() = crowding.misplaced_bytes().clone();
         plan
     }
 

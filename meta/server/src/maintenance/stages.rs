@@ -41,7 +41,7 @@ impl Leaders {
         if tables
             .with_registry(|registry| registry.classes.0.values().any(|class| class.since == Since::Read))
         {
-            let read = &mut tables.stages().read;
+            let read = &mut tables.stages.lock().read;
             let free = READS_MAX - read.len();
             read.extend(slices.take(free));
         }
@@ -97,7 +97,7 @@ impl MaintenanceRound<'_> {
 
     async fn renew(&self, history: &mut ReadHistory, time: WallTime) {
         let classes = self.tables.with_registry(|registry| registry.classes.clone());
-        let read = std::mem::take(&mut self.tables.stages().read);
+        let read = std::mem::take(&mut self.tables.stages.lock().read);
         let renewals = history.renewals(&self.state, &classes, read, time);
         let entry_bytes_max = self.server.config.driver.group.entry_bytes_max();
         for batch in renewals.chunks((entry_bytes_max / RENEWAL_BYTES_MAX).clamp(1, RENEWALS_MAX)) {
@@ -121,6 +121,6 @@ impl MaintenanceRound<'_> {
         if report.has_jobs {
             self.tables.with_progress(|progress| progress.backlog_until = now + BACKLOG_LIFETIME);
         }
-        self.tables.stages().report = report;
+        self.tables.stages.lock().report = report;
     }
 }

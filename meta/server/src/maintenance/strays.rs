@@ -22,15 +22,15 @@ impl MaintenanceRound<'_> {
     }
 
     pub(super) fn start_strays(&self) {
-        if self.leadership.queues().strays.due(self.now(), 1).is_empty() {
+        if self.leadership.queues.lock().strays.due(self.now(), 1).is_empty() {
             return;
         }
         let Some(running) = self.leadership.strays_task.try_lock_owned() else { return };
         let leadership = self.leadership.clone();
         self.server.env.spawn("strays", async move {
             while let Some(round) = leadership.round().await {
-                let due =
-                    leadership.queues().strays.due(round.now(), round.server.config.maintenance.garbage_max);
+                let due_max = round.server.config.maintenance.garbage_max;
+                let due = leadership.queues.lock().strays.due(round.now(), due_max);
                 let each = stream::iter(due).map(|(server, parts)| round.delete_strays(server, parts));
                 let removed: Vec<usize> = each.buffer_unordered(SERVERS_MAX).collect().await;
                 if removed.iter().sum::<usize>() == 0 {
@@ -49,10 +49,10 @@ impl MaintenanceRound<'_> {
         let (strays, mut done): (Vec<_>, Vec<_>) =
             parts.into_iter().partition(|part| is_alive && inventory::is_stray(&self.state, *part, server));
         let later = self.now() + self.server.config.maintenance.pause;
-        strays.iter().for_each(|part| self.leadership.queues().strays.retry(server, *part, later));
-        done.iter().for_each(|part| self.leadership.queues().strays.remove(server, *part));
+        strays.iter().for_each(|part| self.leadership.queues.lock().strays.retry(server, *part, later));
+        done.iter().for_each(|part| self.leadership.queues.lock().strays.remove(server, *part));
         for part in self.delete_redundant(server, strays).await.unwrap_or_default() {
-            self.leadership.queues().strays.remove(server, part);
+            self.leadership.queues.lock().strays.remove(server, part);
             done.push(part);
         }
         done.len()
@@ -66,7 +66,8 @@ impl MaintenanceRound<'_> {
         }
         let request = SummarizeRequest { server: server.0, ..SummarizeRequest::default() };
         let mark = self.client(server)?.summarize(&request, self.deadline(server)).await.ok()?.mark?;
-        let is_rebuilding = |part: &PartId| self.leadership.queues().rebuilding.contains_key(&part.slice);
+        let is_rebuilding =
+            |part: &PartId| self.leadership.queues.lock().rebuilding.contains_key(&part.slice);
         plant!("stray-deleted-during-its-rebuild", parts.retain(|part| !is_rebuilding(part)), ());
         self.handle.confirm_leadership().await.ok()?;
         let current = self.leadership.round().await?;
@@ -81,7 +82,7 @@ impl MaintenanceRound<'_> {
                 redundant.push(part);
             } else {
                 // The parts for which the time runs out come first in the next round.
-                self.leadership.queues().strays.retry(server, part, end.max(self.now()));
+                self.leadership.queues.lock().strays.retry(server, part, end.max(self.now()));
             }
         }
         (!redundant.is_empty() && self.delete(server, &redundant, Some(mark)).await).then_some(redundant)

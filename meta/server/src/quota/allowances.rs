@@ -106,7 +106,7 @@ impl Quotas {
         let mut all = Restrictions::default();
         for state in states {
             let Restrictions { scarce, moving } =
-                self.tables(state.layout.group()).claims().restrictions(state, now);
+                self.tables(state.layout.group()).claims.lock().restrictions(state, now);
             all.scarce.extend(scarce);
             all.moving.extend(moving);
         }
@@ -140,7 +140,7 @@ impl Quotas {
             if !state.is_news(delivery) {
                 return Ok(None);
             }
-            let restrictions = self.tables(group).claims().restrictions(&state, self.now());
+            let restrictions = self.tables(group).claims.lock().restrictions(&state, self.now());
             let shortages = state.shortages_for(delivery, &restrictions, self.wall());
             shortages.iter().for_each(|shortage| drop(self.relieve(group, shortage)));
             let Some(first) = shortages.first() else { return Ok(Some(restrictions)) };
@@ -186,7 +186,7 @@ impl Quotas {
     /// Takes the next step against a shortage. `None` if it lasts until a later round.
     fn relieve(&self, group: GroupId, shortage: &Shortage) -> Option<ClaimEnd> {
         let tables = self.tables(group);
-        let mut table = tables.claims();
+        let mut table = tables.claims.lock();
         let quotas = self.clone();
         match shortage.clone() {
             Shortage::Reserved(quota) => _ = table.scarce_until.insert(quota, self.now() + RESTRICTED_FOR),
@@ -195,7 +195,7 @@ impl Quotas {
                     self.env.spawn("directory vacated", async move {
                         quotas.vacate(group, directory).await;
                         sleep(&quotas.env, VACATE_PAUSE).await;
-                        quotas.tables(group).claims().vacated.remove(&directory);
+                        quotas.tables(group).claims.lock().vacated.remove(&directory);
                     });
                 }
             }
@@ -205,7 +205,7 @@ impl Quotas {
                     let (running, end) = oneshot::channel();
                     self.env.spawn("allowance claimed", async move {
                         let _ = quotas.pursue(group, claims).await;
-                        quotas.tables(group).claims().in_flight.remove(&key);
+                        quotas.tables(group).claims.lock().in_flight.remove(&key);
                         drop(running);
                     });
                     end.shared()

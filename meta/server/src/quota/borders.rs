@@ -75,7 +75,7 @@ impl Quotas {
         let Ok(state) = self.led_state(group).await else { return };
         let tables = self.tables(group);
         let idle = RoundPhase::Idle { applied: state.applied(), version };
-        if [idle, RoundPhase::Running].contains(&tables.claims().round) {
+        if [idle, RoundPhase::Running].contains(&tables.claims.lock().round) {
             return;
         }
         let count_max = self.page_max() as u32;
@@ -83,10 +83,10 @@ impl Quotas {
         let command = steps.map(|_| BorderCommand::Round { version, count_max });
         let unannounced = state.quotas.unannounced_quota();
         if command.is_none() && unannounced.is_none() && state.quotas.batch_slots().next().is_none() {
-            tables.claims().round = idle;
+            tables.claims.lock().round = idle;
             return;
         }
-        tables.claims().round = RoundPhase::Running;
+        tables.claims.lock().round = RoundPhase::Running;
         let quotas = self.clone();
         self.env.spawn("differences sent", async move {
             let announce = async {
@@ -101,7 +101,7 @@ impl Quotas {
             if let Some(rest) = steps.and_then(rest_after) {
                 sleep(&quotas.env, rest).await;
             }
-            quotas.tables(group).claims().round = RoundPhase::Due;
+            quotas.tables(group).claims.lock().round = RoundPhase::Due;
         });
     }
 
@@ -208,7 +208,7 @@ impl Question for Vacate {
 
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         let Leader { leaders, group, state, .. } = leader;
-        leaders.tables(group).claims().vacate(&leaders.env, &state, self.directory);
+        leaders.tables(group).claims.lock().vacate(&leaders.env, &state, self.directory);
         Ok(())
     }
 }

@@ -119,7 +119,7 @@ impl Question for ExchangeCaps {
             handle.propose(OwnerCommand::UpdateCaps(self.updates).into()).await?;
             (_, view, state) = leaders.leading_group(group, handle).await?;
         }
-        Ok(leaders.tables(group).cap_reporter().report(&state, view.answer.term, self.known, OWNERS_MAX))
+        Ok(leaders.tables(group).cap_reporter.lock().report(&state, view.answer.term, self.known, OWNERS_MAX))
     }
 }
 

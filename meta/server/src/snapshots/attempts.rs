@@ -11,7 +11,6 @@ use futures::future::{join, join_all};
 use mooseng_core::env::sleep;
 use mooseng_core::history::{Snapshot, SnapshotNumber};
 use mooseng_core::id::{GroupId, InodeId, VolumeId};
-use mooseng_core::sync::MutexGuard;
 use mooseng_core::time::Instant;
 use mooseng_core::{limit, probe};
 use mooseng_meta_service::FileServiceHandle;
@@ -120,26 +119,22 @@ fn interrupted() -> Failure {
 }
 
 impl HistoryService {
-    pub(super) fn snapshot_queue(&self) -> MutexGuard<'_, SnapshotQueue> {
-        self.snapshot_queue.lock()
-    }
-
     /// Joins the next attempt. If the future is dropped before that begins, no snapshot is taken.
     pub(crate) async fn take_snapshot(&self, request: SnapshotRequest) -> Result<Snapshot, Failure> {
         let (reply, result) = oneshot::channel();
-        self.snapshot_queue().waiting.push(Waiter { request, reply, failure: None });
+        self.snapshot_queue.lock().waiting.push(Waiter { request, reply, failure: None });
         self.start_attempts();
         result.await.unwrap_or_else(|_| Err(interrupted()))
     }
 
     /// Starts the task, unless it runs. It also aborts an attempt that an earlier leader has left.
     pub(super) fn start_attempts(&self) {
-        let was_running = std::mem::replace(&mut self.snapshot_queue().is_running, true);
+        let was_running = std::mem::replace(&mut self.snapshot_queue.lock().is_running, true);
         if !was_running {
             let history = self.clone();
             self.env.spawn("snapshots taken", async move {
                 if let Err(failure) = history.run_attempts().await {
-                    history.snapshot_queue().fail_all(&failure);
+                    history.snapshot_queue.lock().fail_all(&failure);
                 }
             });
         }
@@ -154,9 +149,11 @@ impl HistoryService {
                 attempt.log(SnapshotCommand::Decide(attempt.catalog.last())).await?;
             }
             let now = self.now();
-            let Some(batch) = self.snapshot_queue().next_batch(&attempt.catalog, now) else { return Ok(()) };
+            let Some(batch) = self.snapshot_queue.lock().next_batch(&attempt.catalog, now) else {
+                return Ok(());
+            };
             if batch.is_empty() {
-                let wait = self.snapshot_queue().due.since(now);
+                let wait = self.snapshot_queue.lock().due.since(now);
                 sleep(&self.env, wait).await;
             } else {
                 attempt.run(batch).await;
@@ -181,17 +178,17 @@ impl<'a> Attempt<'a> {
     async fn run(&self, mut batch: Vec<Waiter>) {
         let history = self.history;
         self.check(&mut batch).await;
-        let mut batch = history.snapshot_queue().answer(&self.catalog, batch);
+        let mut batch = history.snapshot_queue.lock().answer(&self.catalog, batch);
         let began = history.now();
         if batch.is_empty() {
-            history.snapshot_queue().due = began + CHECK_PAUSE;
+            history.snapshot_queue.lock().due = began + CHECK_PAUSE;
             return;
         }
         let failure = self.take(&mut batch).await.err().unwrap_or_else(interrupted);
         batch.iter_mut().for_each(|waiter| _ = waiter.failure.get_or_insert_with(|| failure.clone()));
         let catalog = history.known_groups.catalog();
         let has_succeeded = catalog.after(self.catalog.last()).next().is_some();
-        let mut queue = history.snapshot_queue();
+        let mut queue = history.snapshot_queue.lock();
         queue.pace(history.config.maintenance.barrier_spacing, (began, history.now()), has_succeeded);
         queue.answer(&catalog, batch);
     }

@@ -211,7 +211,7 @@ impl History for HistoryService {
             Some(result) => result,
             None => timeout(&self.env, self.wait_max(&call), self.take_snapshot(request))
                 .await
-                .unwrap_or_else(|_| Err(self.snapshot_queue().delay(root.volume()))),
+                .unwrap_or_else(|_| Err(self.snapshot_queue.lock().delay(root.volume()))),
         };
         Ok(creation_reply(result.map(|snapshot| info(snapshot, path))))
     }

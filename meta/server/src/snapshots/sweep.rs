@@ -7,7 +7,6 @@ use crate::snapshots::HistoryService;
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::GroupId;
 use mooseng_core::limit;
-use mooseng_core::sync::MutexGuard;
 use mooseng_core::time::Instant;
 use mooseng_meta_maintenance::snapshots::{Ancestry, Case, SweepPlan};
 use mooseng_meta_raft::handle::Denied;
@@ -38,13 +37,9 @@ pub(crate) struct SweepProgress {
 }
 
 impl Leaders {
-    fn sweep_progress(&self, group: GroupId) -> MutexGuard<'_, SweepProgress> {
-        self.tables(group).sweep.lock()
-    }
-
     /// For how long this leader has had records to judge or to delete.
     pub(crate) fn sweep_lag(&self, group: GroupId) -> Duration {
-        let since = self.sweep_progress(group).behind_since;
+        let since = self.tables(group).sweep.lock().behind_since;
         since.map_or(Duration::ZERO, |(since, _)| self.now().since(since))
     }
 }
@@ -62,7 +57,7 @@ impl HistoryService {
         }
         let hashes = (state.tables_sum(), catalog.hash());
         let is_unused = state.undo.totals().next().is_none() && state.undo.saving_scopes().is_empty();
-        let mut progress = self.sweep_progress(group);
+        let mut progress = self.tables(group).sweep.lock();
         progress.behind_since.take_if(|(_, began_in)| is_unused || *began_in != term);
         if is_unused || progress.is_running || progress.finished == Some(hashes) {
             return;
@@ -74,7 +69,7 @@ impl HistoryService {
             Arc::new(Pass { history: self.clone(), handle: handle.clone(), state: state.clone(), catalog });
         self.env.spawn("sweep", async move {
             let is_finished = pass.run().await == Ok(true);
-            let mut progress = pass.history.sweep_progress(group);
+            let mut progress = pass.history.tables(group).sweep.lock();
             progress.is_running = false;
             progress.finished = is_finished.then_some(hashes);
             progress.behind_since.take_if(|_| is_finished);

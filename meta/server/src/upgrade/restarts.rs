@@ -36,7 +36,7 @@ pub(super) async fn run(upgrade: UpgradeService) {
         let deciding = upgrade.state.deciding.lock().await;
         let began = upgrade.now();
         let Ok((survey, state)) = upgrade.survey(Some(began.as_nanos()), SURVEY_TIMEOUT).await else { break };
-        let step = upgrade.state.planner().decide(&survey, slices.take(), upgrade.now());
+        let step = upgrade.state.planner.lock().decide(&survey, slices.take(), upgrade.now());
         match &step {
             RestartStep::Idle => break,
             RestartStep::Wait | RestartStep::CheckSlices => {}
@@ -62,13 +62,13 @@ pub(super) async fn run(upgrade: UpgradeService) {
         }
     }
     upgrade.set_obstacle("");
-    upgrade.state.planner().start_over();
+    upgrade.state.planner.lock().start_over();
     upgrade.state.is_permitting.store(false, Ordering::Relaxed);
 }
 
 impl UpgradeService {
     fn set_obstacle(&self, why: &str) {
-        let before = std::mem::replace(&mut *self.state.obstacle(), why.to_owned());
+        let before = std::mem::replace(&mut *self.state.obstacle.lock(), why.to_owned());
         if before != why && !why.is_empty() {
             self.env.note(Event::Note(format!("restarts wait: {why}")));
         }
@@ -84,7 +84,7 @@ impl UpgradeService {
             // A server may stop before its reply is sent.
             Ok(_) | Err(_) => {}
         }
-        self.state.planner().on_permit(next.clone(), self.now());
+        self.state.planner.lock().on_permit(next.clone(), self.now());
         self.env.note(Event::Info(format!("{} may restart", name(next))));
     }
 

@@ -59,7 +59,7 @@ impl UpgradeService {
             servers,
             groups: groups.collect(),
         };
-        self.state.planner().mark_restarting(&mut survey, self.now());
+        self.state.planner.lock().mark_restarting(&mut survey, self.now());
         Ok((survey, state))
     }
 

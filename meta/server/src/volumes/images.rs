@@ -90,7 +90,7 @@ impl CalledVolume<'_> {
     pub(super) async fn read_image(&self, image: u64, number: u64) -> Result<VolumeReply, Status> {
         let env = &self.server.env;
         let tables = self.server.tables(self.group);
-        let known = tables.volume_images().piece(env, self.volume, image, number);
+        let known = tables.volume_images.lock().piece(env, self.volume, image, number);
         if let Some(piece) = known {
             return Ok(piece.await);
         }
@@ -104,7 +104,7 @@ impl CalledVolume<'_> {
             return Ok(GONE);
         }
         let first = match VolumeImage::new(&state, self.volume) {
-            Ok(contents) => tables.volume_images().open(env, self.volume, image, contents),
+            Ok(contents) => tables.volume_images.lock().open(env, self.volume, image, contents),
             Err(error) => return Ok(VolumeReply::Failed(error)),
         };
         let Some(first) = first else { return Ok(BUSY) };

@@ -7,10 +7,7 @@ use futures::future::join_all;
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ServerId};
-use mooseng_core::sync::MutexGuard;
-use mooseng_meta_maintenance::group_balance::{
-    BalanceStep, GroupBalancer, SlotLoads, WeighedCluster, WeighedGroup,
-};
+use mooseng_meta_maintenance::group_balance::{BalanceStep, GroupBalancer, WeighedCluster, WeighedGroup};
 use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_state::{Removal, State};
 use mooseng_net::memory::MemoryLevel;
@@ -24,7 +21,7 @@ const NONCE: u64 = 0;
 pub(super) async fn measure_loads(layout: LayoutService, period: Duration) {
     loop {
         sleep(&layout.env, period).await;
-        layout.slot_loads().end_period(period);
+        layout.slot_loads.lock().end_period(period);
     }
 }
 
@@ -51,15 +48,11 @@ pub(super) async fn balance(layout: LayoutService, pause: Duration) {
 }
 
 impl Leaders {
-    pub(crate) fn slot_loads(&self) -> MutexGuard<'_, SlotLoads> {
-        self.slot_loads.lock()
-    }
-
     /// The weight of a group that this server leads.
     pub(crate) fn weigh(&self, state: &State) -> GroupWeight {
         GroupWeight {
             memory: state.memory(),
-            load: self.slot_loads().sum(|slot| state.layout.owns_slot(slot)),
+            load: self.slot_loads.lock().sum(|slot| state.layout.owns_slot(slot)),
         }
     }
 

@@ -103,7 +103,7 @@ async fn follow_placements(server: Arc<MetaServer>, journal: Journal) {
         let addresses =
             BTreeMap::from_iter(members.iter().map(|(_, member)| (member.server, member.address.clone())));
         server.known_groups.slots().is_root_wide = addresses.len() > members.voting_servers().len();
-        *server.addresses() = addresses;
+        *server.addresses.lock() = addresses;
         for group in root.layout.groups().skip(1) {
             if matches!(server.replicas.get(group), Some(HostedReplica::Absent))
                 && root.layout.servers_of(group, members).contains(&server.identity.server)
