@@ -209,27 +209,14 @@ impl StateMachine for FileStateMachine {
             FileRequest::Read(read) => {
                 self.reads.push(read, self.group.config().requests_max, &self.group.state)
             }
-            FileRequest::FindAnswer { session, sequence, requester, reply } => {
-                let _ = reply.send(self.find_answer(session, sequence, requester.as_deref()));
-            }
+            FileRequest::Call(call) => call(Ok(self)),
             FileRequest::DescribeClient { session, client } => self.describe_client(session, *client),
-            FileRequest::ListSessions { after, reply } => drop(reply.send(self.list_sessions(after))),
-            FileRequest::ListClients(reply) => drop(reply.send(Ok(self.clients.clone()))),
-            FileRequest::ListHoldings { question, reply } => drop(reply.send(self.list_holdings(question))),
-            FileRequest::ListClientProblems(reply) => drop(reply.send(Ok(self.client_problems()))),
             FileRequest::ListLockWaits(reply) => {
                 drop(reply.send(Ok(self.lock_waits.edges(&self.group.state))))
             }
-            FileRequest::BreakDeadlocks(victims) => self.break_deadlocks(&victims),
             FileRequest::Volume { volume, call } => self.on_volume_call(volume, call),
-            FileRequest::EndBarrier => self.barriers.backup_until = None,
             FileRequest::Barrier { step, reply } => self.on_barrier_step(step, reply),
             FileRequest::HandOver { id, step } => self.hand_over(id, step),
-            FileRequest::Evict { session, reply } => drop(reply.send(self.evict(session))),
-            FileRequest::Deliver { sender, message, reply } => {
-                drop(reply.send(self.on_message(sender, *message)))
-            }
-            FileRequest::EndSessions { sessions, map_index } => self.end_sessions(sessions, map_index),
         }
     }
 
@@ -237,22 +224,12 @@ impl StateMachine for FileStateMachine {
         match request {
             FileRequest::Change(change) => drop(change.reply.send(Err(denied))),
             FileRequest::Read(read) => drop(read.reply.send(Err(denied))),
-            FileRequest::FindAnswer { reply, .. } => drop(reply.send(Err(denied))),
+            FileRequest::Call(call) => call(Err(denied)),
             FileRequest::ListLockWaits(reply) => drop(reply.send(Err(denied))),
-            FileRequest::BreakDeadlocks(_)
-            | FileRequest::DescribeClient { .. }
-            | FileRequest::EndBarrier
-            | FileRequest::EndSessions { .. } => {}
-            FileRequest::Deliver { reply, .. } | FileRequest::Barrier { reply, .. } => {
-                drop(reply.send(Err(denied)))
-            }
-            FileRequest::ListSessions { reply, .. } => drop(reply.send(Err(denied))),
-            FileRequest::ListClients(reply) => drop(reply.send(Err(denied))),
-            FileRequest::ListHoldings { reply, .. } => drop(reply.send(Err(denied))),
-            FileRequest::ListClientProblems(reply) => drop(reply.send(Err(denied))),
+            FileRequest::DescribeClient { .. } => {}
+            FileRequest::Barrier { reply, .. } => drop(reply.send(Err(denied))),
             FileRequest::Volume { call, .. } => call.refuse(denied),
             FileRequest::HandOver { step, .. } => step.refuse(denied),
-            FileRequest::Evict { reply, .. } => drop(reply.send(Err(denied))),
         }
     }
 

@@ -1,6 +1,7 @@
 //! The requests that the file service takes, and their replies.
 
 use super::leases::{Grant, Recalls};
+use crate::FileStateMachine;
 use crate::exports::Requester;
 use crate::locks::deadlock::WaitEdge;
 use crate::locks::waits::WaitRequest;
@@ -51,57 +52,18 @@ pub(super) const STORE_FIRST: Denied =
 
 #[expect(clippy::large_enum_variant, reason = "a box would cost each change an allocation")]
 pub enum FileRequest {
-    Volume {
-        volume: VolumeId,
-        call: VolumeCall,
-    },
-    HandOver {
-        id: MoveId,
-        step: HandoverStep,
-    },
-    EndBarrier,
-    Barrier {
-        step: BarrierStep,
-        reply: Responder<()>,
-    },
+    Volume { volume: VolumeId, call: VolumeCall },
+    HandOver { id: MoveId, step: HandoverStep },
+    Barrier { step: BarrierStep, reply: Responder<()> },
     ListLockWaits(Responder<Vec<WaitEdge>>),
-    BreakDeadlocks(Vec<WaitEdge>),
     Change(PendingChange),
     Read(PendingRead),
-    FindAnswer {
-        session: SessionId,
-        sequence: u64,
-        requester: Option<Arc<Requester>>,
-        reply: Responder<RequestFate>,
-    },
-    DescribeClient {
-        session: SessionId,
-        client: Box<ClientRecord>,
-    },
-    ListSessions {
-        after: SessionId,
-        reply: Responder<Vec<SessionStatus>>,
-    },
-    ListClients(Responder<ClientRecords>),
-    ListHoldings {
-        question: HoldingsQuestion,
-        reply: Responder<ListHoldingsReply>,
-    },
-    ListClientProblems(Responder<ClientProblems>),
-    Evict {
-        session: SessionId,
-        reply: Responder<bool>,
-    },
-    Deliver {
-        sender: GroupId,
-        message: Box<Message>,
-        reply: Responder<()>,
-    },
-    EndSessions {
-        sessions: Vec<SessionId>,
-        map_index: u64,
-    },
+    DescribeClient { session: SessionId, client: Box<ClientRecord> },
+    Call(Call),
 }
+
+/// A request that ends at once. It gets the file service, or the reason for its refusal.
+type Call = Box<dyn FnOnce(Result<&mut FileStateMachine, Denied>) + Send>;
 
 /// Carries messages to the leaders of other groups. It never blocks, and may lose messages.
 #[derive(Clone)]
@@ -154,6 +116,22 @@ impl Deref for FileServiceHandle {
 }
 
 impl FileServiceHandle {
+    /// Runs a function in the group's task, and returns its result.
+    async fn call<T: Send + 'static>(
+        &self,
+        lane: Lane,
+        run: impl FnOnce(&mut FileStateMachine) -> Result<T, Denied> + Send + 'static,
+    ) -> Result<T, Denied> {
+        let call =
+            |reply: Responder<T>| -> Call { Box::new(|service| drop(reply.send(service.and_then(run)))) };
+        self.ask(lane, |reply| Input::Request(FileRequest::Call(call(reply)))).await
+    }
+
+    /// Runs a function in the group's task, unless the group is overloaded or refuses requests.
+    fn post(&self, run: impl FnOnce(&mut FileStateMachine) + Send + 'static) {
+        self.notify(Input::Request(FileRequest::Call(Box::new(|service| _ = service.map(run)))));
+    }
+
     /// Proposes a command that needs no leases. Returns its reply and log index.
     pub async fn propose(&self, kind: CommandKind) -> Result<(Reply, u64), Denied> {
         let done = self.change(kind, ClientState::default(), None).await?;
@@ -218,10 +196,8 @@ impl FileServiceHandle {
         sequence: u64,
         requester: Option<Arc<Requester>>,
     ) -> Result<RequestFate, Denied> {
-        self.ask(Lane::Request, |reply| {
-            Input::Request(FileRequest::FindAnswer { session, sequence, requester, reply })
-        })
-        .await
+        self.call(Lane::Request, move |service| service.find_answer(session, sequence, requester.as_deref()))
+            .await
     }
 
     /// Records a session's client, unless the group is overloaded.
@@ -255,7 +231,7 @@ impl FileServiceHandle {
 
     /// Ends the pause for a backup.
     pub fn end_barrier(&self) {
-        self.notify(Input::Request(FileRequest::EndBarrier));
+        self.post(|service| service.barriers.backup_until = None);
     }
 
     pub async fn list_lock_waits(&self) -> Result<Vec<WaitEdge>, Denied> {
@@ -264,41 +240,40 @@ impl FileServiceHandle {
 
     /// Fails these waits, unless the group is overloaded.
     pub fn break_deadlocks(&self, victims: Vec<WaitEdge>) {
-        self.notify(Input::Request(FileRequest::BreakDeadlocks(victims)));
+        self.post(move |service| service.break_deadlocks(&victims));
     }
 
     /// Lists the next page of sessions.
     pub async fn list_sessions(&self, after: SessionId) -> Result<Vec<SessionStatus>, Denied> {
-        self.ask(Lane::Request, |reply| Input::Request(FileRequest::ListSessions { after, reply })).await
+        self.call(Lane::Request, move |service| service.list_sessions(after)).await
     }
 
     pub async fn list_clients(&self) -> Result<ClientRecords, Denied> {
-        self.ask(Lane::Report, |reply| Input::Request(FileRequest::ListClients(reply))).await
+        self.call(Lane::Report, |service| Ok(service.clients.clone())).await
     }
 
     pub async fn list_holdings(&self, question: HoldingsQuestion) -> Result<ListHoldingsReply, Denied> {
-        self.ask(Lane::Report, |reply| Input::Request(FileRequest::ListHoldings { question, reply })).await
+        self.call(Lane::Report, |service| service.list_holdings(question)).await
     }
 
     pub async fn client_problems(&self) -> Result<ClientProblems, Denied> {
-        self.ask(Lane::Report, |reply| Input::Request(FileRequest::ListClientProblems(reply))).await
+        self.call(Lane::Report, |service| Ok(service.client_problems())).await
     }
 
     /// Starts to evict a session. Returns whether it exists.
     pub async fn evict(&self, session: SessionId) -> Result<bool, Denied> {
-        self.ask(Lane::Request, |reply| Input::Request(FileRequest::Evict { session, reply })).await
+        self.call(Lane::Request, move |service| service.evict(session)).await
     }
 
     /// Passes a message of the group `sender` to this group's leader. The load of clients does not hold it up.
     pub async fn deliver(&self, sender: GroupId, message: Message) -> Result<(), Denied> {
-        let message = Box::new(message);
-        self.ask(Lane::Message, |reply| Input::Request(FileRequest::Deliver { sender, message, reply })).await
+        self.call(Lane::Message, move |service| service.on_message(sender, message)).await
     }
 
     /// Reports sessions that the cluster map at `map_index` no longer has. The leader ends them once their leases have
     /// expired. The caller repeats this until they are gone from the state.
     pub fn end_sessions(&self, sessions: Vec<SessionId>, map_index: u64) {
-        self.notify(Input::Request(FileRequest::EndSessions { sessions, map_index }));
+        self.post(move |service| service.end_sessions(sessions, map_index));
     }
 }
 
