@@ -7,6 +7,7 @@ use crate::MetaServer;
 use futures::StreamExt;
 use futures::channel::mpsc;
 use futures::future::join_all;
+use mooseng_core::codec::Field;
 use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::GroupId;
 use mooseng_core::plant;
@@ -37,7 +38,7 @@ pub(crate) struct Couriers(Arc<Mutex<BTreeMap<GroupId, mpsc::Sender<Letter>>>>);
 impl Couriers {
     pub(crate) fn outbox(&self) -> Outbox {
         let couriers = self.clone();
-        Outbox::new(move |sender, receiver, message| {
+        Box::new(move |sender, receiver, message| {
             if let Some(queue) = couriers.0.lock().get_mut(&receiver) {
                 let _ = queue.try_send((sender, message));
             }
@@ -80,7 +81,7 @@ impl MetaServer {
         let mut leader = None;
         for ((sender, message), result) in letters.into_iter().zip(results) {
             if let Err(Denied::NotLeader(hint)) = result {
-                refused.push(GroupMessage { sender: sender.0, payload: message.encode() });
+                refused.push(GroupMessage { sender: sender.0, payload: message.to_bytes() });
                 leader = hint;
             }
         }
@@ -128,7 +129,7 @@ impl MetaServer {
         let mut letters = Vec::new();
         for GroupMessage { sender, payload } in batch.messages.into_iter().take(BATCH_MAX) {
             if self.replicas.get(GroupId(sender)).is_some()
-                && let Ok(message) = Message::decode(&payload)
+                && let Ok(message) = Message::from_bytes(&payload)
             {
                 letters.push((GroupId(sender), message));
             }

@@ -36,7 +36,7 @@ const REVOKE_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(crate) struct Delegations {
-    table: DelegationTable,
+    pub(crate) table: DelegationTable,
     flushes: FlushTable,
     changes: Vec<Held<PendingChange>>,
     reads: Vec<Held<PendingRead>>,
@@ -60,15 +60,6 @@ impl Delegations {
     /// Must the session's poll be answered at once?
     pub(crate) fn has_news(&self, session: SessionId) -> bool {
         self.table.has_unsent(session) || self.flushes.is_awaited(session)
-    }
-
-    pub(crate) fn on_storing(&mut self, session: SessionId) {
-        self.table.on_storing(session);
-    }
-
-    /// Has the session ignored a recall for too long? Then its leases must not be renewed.
-    pub(crate) fn is_overdue(&self, session: SessionId) -> bool {
-        self.table.is_overdue(session)
     }
 }
 

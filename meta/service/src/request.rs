@@ -66,19 +66,8 @@ pub enum FileRequest {
 type Call = Box<dyn FnOnce(Result<&mut FileStateMachine, Denied>) + Send>;
 
 /// Carries messages to the leaders of other groups. It never blocks, and may lose messages.
-#[derive(Clone)]
-pub struct Outbox(Arc<dyn Fn(GroupId, GroupId, Message) + Send + Sync>);
-
-impl Outbox {
-    /// `send` takes the sending group, the receiving group and the message.
-    pub fn new(send: impl Fn(GroupId, GroupId, Message) + Send + Sync + 'static) -> Self {
-        Self(Arc::new(send))
-    }
-
-    pub(super) fn send(&self, sender: GroupId, receiver: GroupId, message: Message) {
-        (self.0)(sender, receiver, message);
-    }
-}
+/// It takes the sending group, the receiving group and the message.
+pub type Outbox = Box<dyn Fn(GroupId, GroupId, Message) + Send + Sync>;
 
 /// A command that the file service has not accepted yet.
 pub struct PendingChange {

@@ -227,8 +227,8 @@ impl TransactionLeader {
     /// When [`Self::tick`] is needed next. `None` if the leader has nothing to do.
     pub fn due(&self) -> Option<Instant> {
         let changes = self.changes.values().filter_map(Change::due);
-        let watches = self.watches.values().map(Watch::due);
-        let reads = self.reads.values().map(Read::due);
+        let watches = self.watches.values().map(|watch| watch.due);
+        let reads = self.reads.values().map(|read| read.due);
         let prepares = self.prepares.values().filter_map(WaitingPrepare::due);
         let others = [self.confirmations.due(), self.removals_due(), self.returns.due].into_iter().flatten();
         changes.chain(watches).chain(reads).chain(prepares).chain(others).min()

@@ -45,10 +45,6 @@ impl super::Delegations {
             .filter_map(|held| Some((held.call.kind.request()?.0, held.awaited.directory)));
         changes.chain(self.reads.iter().map(|held| (held.call.session, held.awaited.directory)))
     }
-
-    pub(crate) fn is_recalled(&self, holder: SessionId, directory: InodeId) -> bool {
-        self.table.is_recalled(holder, directory)
-    }
 }
 
 /// The inodes whose local changes could alter this outcome. Totals show only committed changes.

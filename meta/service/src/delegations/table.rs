@@ -44,7 +44,7 @@ pub(super) enum Scope {
 }
 
 #[derive(Default)]
-pub(super) struct DelegationTable {
+pub(crate) struct DelegationTable {
     recalls: BTreeMap<SessionId, SessionRecalls>,
     proposed: BTreeMap<InodeId, ProposedGrant>,
     kept: BTreeMap<InodeId, Kept>,
@@ -118,7 +118,7 @@ impl DelegationTable {
         is_new
     }
 
-    pub(super) fn is_recalled(&self, holder: SessionId, directory: InodeId) -> bool {
+    pub(crate) fn is_recalled(&self, holder: SessionId, directory: InodeId) -> bool {
         self.recalls.get(&holder).is_some_and(|recalls| recalls.directories.contains_key(&directory))
     }
 
@@ -143,11 +143,12 @@ impl DelegationTable {
         recalls.directories.keys().copied().collect()
     }
 
-    pub(super) fn on_storing(&mut self, session: SessionId) {
+    pub(crate) fn on_storing(&mut self, session: SessionId) {
         self.recalls.entry(session).and_modify(|recalls| recalls.stored = recalls.polled);
     }
 
-    pub(super) fn is_overdue(&self, session: SessionId) -> bool {
+    /// Has the session ignored a recall for too long? Then its leases must not be renewed.
+    pub(crate) fn is_overdue(&self, session: SessionId) -> bool {
         self.recalls.get(&session).is_some_and(SessionRecalls::is_overdue)
     }
 

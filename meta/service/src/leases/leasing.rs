@@ -462,10 +462,10 @@ impl FileStateMachine {
             false => PollAction::Defer,
         };
         if poll.is_storing {
-            self.delegations.on_storing(session);
+            self.delegations.table.on_storing(session);
         }
         // A deferred poll would enable caching again, perhaps just before the revocation.
-        if self.delegations.is_overdue(session) {
+        if self.delegations.table.is_overdue(session) {
             return self.refuse_renewal(session, reply);
         }
         if polled == PollAction::Defer {

@@ -99,7 +99,7 @@ impl FileStateMachine {
 
     fn directory_holding(&self, directory: InodeId) -> Option<Holding> {
         let session = self.group.state.delegations.holder(directory)?;
-        let recalled = self.delegations.is_recalled(session, directory);
+        let recalled = self.delegations.table.is_recalled(session, directory);
         Some(Holding { recalled, ..Holding::new(HoldingKind::Delegation, session, directory) })
     }
 

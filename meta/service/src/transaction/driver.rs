@@ -6,7 +6,7 @@ mod reads;
 
 use super::{Context, Message, Obstacle, Output, RequestId, TransactionLeader, WAITING_MAX};
 use crate::FileStateMachine;
-use crate::request::{NO_SPACE, Outbox};
+use crate::request::NO_SPACE;
 use changes::WaitingChange;
 use mooseng_core::id::GroupId;
 use mooseng_core::time::Instant;
@@ -18,8 +18,8 @@ use mooseng_net::rpc::Load;
 use reads::WaitingRead;
 use std::collections::BTreeMap;
 
+#[derive(Default)]
 pub(crate) struct Transactions {
-    outbox: Outbox,
     /// The leader and its term, once this replica has applied all entries of earlier terms.
     leader: Option<(TransactionLeader, u64)>,
     changes: BTreeMap<RequestId, WaitingChange>,
@@ -37,27 +37,13 @@ pub(crate) struct Transactions {
 }
 
 impl Transactions {
-    pub(crate) fn new(outbox: Outbox) -> Self {
-        Self {
-            outbox,
-            leader: None,
-            changes: BTreeMap::new(),
-            reads: BTreeMap::new(),
-            proposed: BTreeMap::new(),
-            serial: 0,
-            deferred: Vec::new(),
-            questions: ReadQueue::default(),
-            again: None,
-        }
-    }
-
     pub(crate) fn due(&self) -> Option<Instant> {
         self.leader.as_ref()?.0.due()
     }
 
     /// Ends the leader's term. The next leader may still apply a decision that is in the log.
     pub(crate) fn refuse(&mut self, denied: &Denied) {
-        let Self { changes, reads, .. } = std::mem::replace(self, Self::new(self.outbox.clone()));
+        let Self { changes, reads, .. } = std::mem::take(self);
         changes.into_values().for_each(|change| change.refuse(&Denied::Uncertain));
         reads.into_values().for_each(|waiting| drop(waiting.read.reply.send(Err(denied.clone()))));
     }
@@ -118,7 +104,7 @@ impl FileStateMachine {
             match output {
                 Output::Propose(kind) => self.propose_for_leader(kind),
                 Output::Send { group, message } => {
-                    self.transactions.outbox.send(self.group.state.layout.group(), group, message);
+                    (self.outbox)(self.group.state.layout.group(), group, message)
                 }
                 Output::Claim(claim) => {
                     self.known_groups

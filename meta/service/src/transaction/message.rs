@@ -1,12 +1,10 @@
 //! The messages between the leaders of two groups.
 
-use bytes::Bytes;
 use mooseng_core::id::{InodeId, Slot};
 use mooseng_core::slot_table::Ownership;
 use mooseng_core::time::Stamp;
 use mooseng_meta_state::command::{Prepare, Resolution};
-use mooseng_meta_state::{CallId, Evidence, Field, IntentId, LoanReturn, TransactionId, fields};
-use mooseng_net::convert::Malformed;
+use mooseng_meta_state::{CallId, Evidence, IntentId, LoanReturn, TransactionId, fields};
 use std::collections::BTreeMap;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -117,13 +115,5 @@ impl Message {
             }
             _ => None,
         }
-    }
-
-    pub fn encode(&self) -> Bytes {
-        self.to_bytes()
-    }
-
-    pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        Self::from_bytes(bytes).map_err(|field| Malformed::new("message", format!("invalid {field}")))
     }
 }

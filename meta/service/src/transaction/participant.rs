@@ -37,7 +37,7 @@ impl WaitingPrepare {
 
 /// When to ask for the outcome of an intent.
 pub(super) struct Watch {
-    due: Instant,
+    pub(super) due: Instant,
     /// The earliest time for the next question.
     earliest: Instant,
     /// Its `Resolve` is on the way through the log.
@@ -47,10 +47,6 @@ pub(super) struct Watch {
 impl Watch {
     pub(super) fn new(due: Instant) -> Self {
         Self { due, earliest: Instant::ZERO, is_resolving: false }
-    }
-
-    pub(super) fn due(&self) -> Instant {
-        self.due
     }
 }
 

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 pub(super) struct Read {
     caller: Caller,
     query: Query,
-    due: Instant,
+    pub(super) due: Instant,
     deadline: Instant,
     evaluation: Option<Evaluation>,
     /// The items that no transaction may lock until the read ends.
@@ -31,10 +31,6 @@ struct Evaluation {
 }
 
 impl Read {
-    pub(super) fn due(&self) -> Instant {
-        self.due
-    }
-
     fn evaluate(&self, state: &State) -> (Outcome, u64) {
         (query(state, &self.caller, &self.query), state.applied())
     }

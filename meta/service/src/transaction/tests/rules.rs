@@ -4,6 +4,7 @@ use super::workload::rename;
 use crate::transaction::GroupSizes;
 use crate::transaction::placement::Allocator;
 use crate::transaction::{Context, Message, Obstacle, Output, TransactionLeader, place};
+use mooseng_core::codec::Field;
 use mooseng_core::history::View;
 use mooseng_core::id::{GroupId, IdKind, InodeId, SLOTS, SessionId, Slot};
 use mooseng_core::namespace::{Caller, Op, Query, Refusal, RenameMode};
@@ -239,7 +240,9 @@ fn the_resolve_of_a_removal_waits_for_an_entry_a_reader_or_its_time() {
 
 #[test]
 fn a_malformed_message_is_refused() {
-    let bytes = Message::Resolved(Default::default()).encode();
-    assert!((0..bytes.len()).all(|length| Message::decode(&bytes[..length]).is_err()));
-    assert!(Message::decode(&[&bytes[..], &[0]].concat()).is_err() && Message::decode(&[99]).is_err());
+    let bytes = Message::Resolved(Default::default()).to_bytes();
+    assert!((0..bytes.len()).all(|length| Message::from_bytes(&bytes[..length]).is_err()));
+    assert!(
+        Message::from_bytes(&[&bytes[..], &[0]].concat()).is_err() && Message::from_bytes(&[99]).is_err()
+    );
 }

@@ -7,6 +7,7 @@ use super::workload::{self, Step, Workload};
 use crate::transaction::{Context, Message, Obstacle, Output, RequestId, TransactionLeader, needs_leader};
 use bytes::Bytes;
 use deposed::Deposed;
+use mooseng_core::codec::Field;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::namespace::Caller;
 use mooseng_core::random::{self, Rng};
@@ -199,7 +200,7 @@ impl World {
             Event::Done(_) | Event::Retry(_) => {}
             Event::Request(request, caller, step) => return self.serve(request, caller, step),
             Event::Message { source, target, bytes } => {
-                let message = Message::decode(&bytes).unwrap();
+                let message = Message::from_bytes(&bytes).unwrap();
                 self.deliver_to_deposed(source, target, &message)?;
                 return self.drive(target, |leader, cx| leader.receive(cx, source, message));
             }
@@ -306,7 +307,7 @@ impl World {
             Output::Claim(_) => return Err("a claim without a quota".into()),
             Output::Send { group, .. } if group == id => return Err("a group calls itself".into()),
             Output::Send { group, message } => {
-                self.transmit(Event::Message { source: id, target: group, bytes: message.encode() });
+                self.transmit(Event::Message { source: id, target: group, bytes: message.to_bytes() });
             }
             Output::Answer { request, result: Ok(Reply::Outcome { outcome, .. }) } => {
                 self.oracle.answered(request, &outcome)?;
