@@ -19,6 +19,7 @@ use std::time::Duration;
 
 const FIRST_BACKUP: u64 = 1;
 
+#[derive(Default)]
 pub(crate) struct Fetch {
     loss_timeout: Duration,
     /// 0 until the first reply, if the archive is new.
@@ -70,16 +71,7 @@ pub(crate) struct BackupPlan {
 
 impl Fetch {
     pub(crate) fn new(cluster: u64, generation: u64, loss_timeout: Duration, now: Instant) -> Self {
-        Self {
-            loss_timeout,
-            cluster,
-            generation,
-            is_heard: false,
-            groups: BTreeMap::new(),
-            removed: BTreeSet::new(),
-            replicas: BTreeMap::new(),
-            complete_at: now,
-        }
+        Self { loss_timeout, cluster, generation, complete_at: now, ..Self::default() }
     }
 
     fn is_followed_by(&self, archived: &Progress) -> bool {

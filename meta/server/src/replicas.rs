@@ -28,6 +28,7 @@ pub(super) enum HostedReplica {
     Absent,
 }
 
+#[derive(Default)]
 pub(super) struct ReplicaTable {
     replicas: Mutex<BTreeMap<GroupId, HostedReplica>>,
     snapshots: Mutex<BTreeMap<GroupId, OpenSnapshot>>,
@@ -37,11 +38,7 @@ pub(super) struct ReplicaTable {
 impl ReplicaTable {
     pub(super) fn new(groups: &[GroupId]) -> Self {
         let replicas = groups.iter().map(|group| (*group, HostedReplica::Starting)).collect();
-        Self {
-            replicas: Mutex::new(replicas),
-            snapshots: Mutex::new(BTreeMap::new()),
-            are_replaced: false.into(),
-        }
+        Self { replicas: Mutex::new(replicas), ..Self::default() }
     }
 
     pub(super) fn set(&self, group: GroupId, replica: HostedReplica) {

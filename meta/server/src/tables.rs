@@ -18,6 +18,7 @@ use mooseng_meta_state::owner_quota::CapReporter;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+#[derive(Default)]
 pub(super) struct LeaderTables {
     registry: Mutex<Registry>,
     progress: Mutex<MaintenanceProgress>,
@@ -56,24 +57,8 @@ impl LeaderTables {
             Planner::new(CompactionConfig { inline_bytes_urgent, extents_urgent, ..config.compaction });
         Self {
             registry: Mutex::new(Registry::new(config.registry)),
-            progress: Mutex::default(),
-            disks: Mutex::default(),
-            misplaced: Mutex::default(),
-            workers: Mutex::default(),
-            stages: Mutex::default(),
-            images: Mutex::default(),
-            volume_images: Mutex::default(),
             planner: Arc::new(Mutex::new(planner)),
-            health: Arc::default(),
-            tolerance: Arc::default(),
-            changing_modes: futures::lock::Mutex::new(()),
-            moving_slots: futures::lock::Mutex::new(()),
-            searching_deadlocks: futures::lock::Mutex::new(()),
-            barrier_turn: Arc::default(),
-            registered: Mutex::default(),
-            claims: Mutex::default(),
-            cap_reporter: Mutex::default(),
-            sweep: Mutex::default(),
+            ..Self::default()
         }
     }
 

@@ -34,6 +34,7 @@ use std::time::Duration;
 /// How long an operator's call waits for each server.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
 
+#[derive(Default)]
 pub(super) struct UpgradeState {
     incarnation: u64,
     /// Held from a survey until its permit or its rise of the level, so that neither outdates the other's survey.
@@ -48,8 +49,7 @@ pub(super) struct UpgradeState {
 impl UpgradeState {
     pub(super) fn new(env: &Env) -> Self {
         let incarnation = env.rng("metadata server life", env.clock().now().as_nanos()).word();
-        let (planner, obstacle, is_permitting) = Default::default();
-        Self { incarnation, deciding: futures::lock::Mutex::new(()), planner, obstacle, is_permitting }
+        Self { incarnation, ..Self::default() }
     }
 }
 

@@ -20,6 +20,7 @@ const PRINCIPALS_MAX: usize = 4_096;
 /// `mooseng up` issues this certificate offline.
 const FIRST_OPERATOR: &str = "operator/admin";
 
+#[derive(Default)]
 pub(super) struct Feed {
     pub(super) logs: Logs,
     pub(super) names: Names,
@@ -41,11 +42,10 @@ impl Feed {
             names: Names::of(&states),
             time: states.iter().map(State::time).max().unwrap_or_default(),
             logs: Logs::new(states),
-            round: Round::default(),
             generation,
             stored,
             is_resuming: true,
-            principals: BTreeMap::new(),
+            ..Self::default()
         }
     }
 

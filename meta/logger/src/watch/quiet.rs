@@ -16,6 +16,7 @@ const FILES_MAX: usize = 65_536;
 /// Max names that are remembered for one file. The oldest go first.
 const NAMES_MAX: usize = 8;
 
+#[derive(Default)]
 pub(super) struct Quiet {
     rest: Duration,
     filter: Filter,
@@ -45,15 +46,7 @@ impl Quiet {
         } else {
             Duration::ZERO
         };
-        Self {
-            rest,
-            filter,
-            position,
-            held: BTreeMap::new(),
-            numbers: BTreeMap::new(),
-            next_number: 0,
-            passed: Vec::new(),
-        }
+        Self { rest, filter, position, ..Self::default() }
     }
 
     /// What to ask the metalogger for. A held event needs those that change its path.

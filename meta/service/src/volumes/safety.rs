@@ -11,6 +11,7 @@ const SILENT_AFTER: Duration = Duration::from_secs(3);
 /// Max changes whose inodes are kept. Older ones count as changes of every inode.
 const CHANGES_MAX: usize = 16_384;
 
+#[derive(Default)]
 pub(super) struct Safety {
     safe: u64,
     /// The changes up to this number may have altered any inode.
@@ -34,16 +35,7 @@ struct UnsafeChange {
 impl Safety {
     /// For a member whose last change has this number.
     pub(super) fn new(number: u64, now: Instant) -> Self {
-        Self {
-            safe: 0,
-            untracked: number,
-            changes: VecDeque::new(),
-            inodes: BTreeMap::new(),
-            peers: BTreeMap::new(),
-            heard: BTreeMap::new(),
-            heard_at: BTreeMap::new(),
-            began: now,
-        }
+        Self { untracked: number, began: now, ..Self::default() }
     }
 
     pub(super) fn safe(&self) -> u64 {
