@@ -21,14 +21,14 @@ pub use walk::{FoundFiles, TreePosition, find_files};
 
 use crate::batch::{Batch, suspects};
 use crate::registry::{Registry, ServerLiveness};
-use crate::repair::{DrainCounter, DrainCounts};
+use crate::repair::DrainCounter;
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::namespace::SliceInfo;
 use mooseng_core::plant;
 use mooseng_core::setting::Drain;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::{FailureDomains, ServerPlace, State, Tolerance};
-use mooseng_net::proto::admin::{DataTolerance, SliceKind};
+use mooseng_net::proto::admin::{DataTolerance, DrainProgress, SliceHealthCounts, SliceKind};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -174,29 +174,16 @@ impl HealthView {
     }
 }
 
-/// Slices by health. `SliceHealthCounts` in `admin.proto` defines the fields.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct HealthCounts {
-    pub live: u64,
-    pub under_replicated: u64,
-    pub at_risk: u64,
-    pub repairing: u64,
-    pub short_of_servers: u64,
-    pub unavailable: u64,
-    pub lost: u64,
-}
-
-impl HealthCounts {
-    /// The slices that lack a part.
-    pub fn incomplete(&self) -> u64 {
-        self.under_replicated.saturating_add(self.unavailable).saturating_add(self.lost)
-    }
+/// The slices that lack a part.
+pub fn incomplete(counts: &SliceHealthCounts) -> u64 {
+    counts.under_replicated.saturating_add(counts.unavailable).saturating_add(counts.lost)
 }
 
 /// The counts of one pass over the slices.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct HealthPass {
-    pub counts: HealthCounts,
+    /// Without `age_ms`.
+    pub counts: SliceHealthCounts,
     pub kinds: KindCounts,
     /// The parts that were taken to be intact, by server. A server that stores fewer has lost some unnoticed.
     pub parts: BTreeMap<ServerId, u64>,
@@ -205,7 +192,7 @@ pub struct HealthPass {
     /// The parts that repair can rebuild.
     pub rebuilds: u64,
     /// The draining servers that have parts.
-    pub drains: BTreeMap<ServerId, DrainCounts>,
+    pub drains: BTreeMap<ServerId, DrainProgress>,
     pub begun: Instant,
     /// Unreadable slices that only a backup refers to. They affect no file, so they are not in `counts`.
     pub held_unreadable: u64,
@@ -307,7 +294,7 @@ impl HealthCounter {
             let parts = state.data.parts_digest(server).parts;
             if parts > 0 {
                 let late =
-                    DrainCounts { parts, bytes: state.data.part_bytes(server), ..DrainCounts::default() };
+                    DrainProgress { parts, bytes: state.data.part_bytes(server), ..DrainProgress::default() };
                 pass.drains.entry(server).or_insert(late);
             }
         }

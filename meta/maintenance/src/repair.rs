@@ -21,7 +21,7 @@ pub(crate) mod tests;
 mod window;
 
 pub use crowding::Crowding;
-pub use drain::{DrainCounter, DrainCounts, StillNeeded, check_retirement};
+pub use drain::{DrainCounter, StillNeeded, blocked_parts, check_retirement};
 pub use failures::Failures;
 pub use pass::RepairPass;
 pub use rebalance::{RebalancePass, RebalancePlan, awaited_server, plan_rebalance};

@@ -14,7 +14,7 @@ use mooseng_core::time::Instant;
 use mooseng_meta_maintenance::disk_lists::wire_liveness;
 use mooseng_meta_maintenance::health::{self, HealthPass, HealthView, SliceHealth, StopCheck};
 use mooseng_meta_maintenance::registry::{Registry, ServerSpace};
-use mooseng_meta_maintenance::repair::{RepairSpeed, awaited_server};
+use mooseng_meta_maintenance::repair::{RepairSpeed, awaited_server, blocked_parts};
 use mooseng_meta_raft::handle::{Denied, GroupView};
 use mooseng_meta_state::hosts::RotationStage;
 use mooseng_meta_state::trash::PurgeReason;
@@ -373,30 +373,16 @@ fn add_counts(report: &mut LeaderReport, pass: HealthPass, speed: RepairSpeed, n
     report.slice_kinds = kinds.into_sorted();
     report.backup.iter_mut().for_each(|backup| backup.held_unreadable = held_unreadable);
     report.repair_ms_left = speed.estimate_ms(rebuilds, now).filter(|_| rebuilds > 0);
-    let moves: u64 = drains.values().map(|left| left.parts - left.blocked()).sum();
+    let moves: u64 = drains.values().map(|left| left.parts - blocked_parts(left)).sum();
     for chunk in &mut report.chunk_servers {
         chunk.parts_expected = parts.get(&ServerId(chunk.server)).copied().unwrap_or(0);
         let left = drains.get(&ServerId(chunk.server)).copied().unwrap_or_default();
         chunk.drain = chunk.draining.then(|| DrainProgress {
-            parts: left.parts,
-            bytes: left.bytes,
-            without_server: left.without_server,
-            without_space: left.without_space,
-            without_rack: left.without_rack,
-            unreadable: left.unreadable,
             ms_left: speed
                 .estimate_ms(rebuilds + moves, now)
-                .filter(|_| left.parts > 0 && left.blocked() == 0),
+                .filter(|_| left.parts > 0 && blocked_parts(&left) == 0),
+            ..left
         });
     }
-    report.slices = Some(SliceHealthCounts {
-        live: counts.live,
-        under_replicated: counts.under_replicated,
-        at_risk: counts.at_risk,
-        repairing: counts.repairing,
-        short_of_servers: counts.short_of_servers,
-        unavailable: counts.unavailable,
-        lost: counts.lost,
-        age_ms: now.since(begun).as_millis() as u64,
-    });
+    report.slices = Some(SliceHealthCounts { age_ms: now.since(begun).as_millis() as u64, ..counts });
 }

@@ -1,7 +1,7 @@
 //! Tests the counts of slices, and the walk that finds their files.
 
 use super::walk::PATH_BYTES_MAX;
-use super::{FoundFiles, HealthCounter, HealthCounts, HealthView, SliceHealth, TreePosition, find_files};
+use super::{FoundFiles, HealthCounter, HealthView, SliceHealth, TreePosition, find_files};
 use crate::repair::tests::Cluster;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, PartId, ServerId, SessionId, SliceId};
@@ -11,6 +11,7 @@ use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::fixtures::slots::{groups, move_slots, write};
 use mooseng_meta_state::fixtures::{apply_next, create, mutate, name, share};
 use mooseng_meta_state::{Field, ServerMode};
+use mooseng_net::proto::admin::SliceHealthCounts;
 
 const ALL: [u64; 6] = [1, 2, 3, 4, 5, 6];
 
@@ -18,11 +19,11 @@ fn view(cluster: &Cluster) -> Option<HealthView> {
     HealthView::new(&cluster.state, cluster.registry.clone(), cluster.now)
 }
 
-fn advance(counter: &mut HealthCounter, cluster: &Cluster, slices_max: usize) -> Option<HealthCounts> {
+fn advance(counter: &mut HealthCounter, cluster: &Cluster, slices_max: usize) -> Option<SliceHealthCounts> {
     counter.advance(&cluster.state, &view(cluster)?, slices_max).map(|pass| pass.counts)
 }
 
-fn counts(cluster: &Cluster) -> Option<HealthCounts> {
+fn counts(cluster: &Cluster) -> Option<SliceHealthCounts> {
     advance(&mut HealthCounter::default(), cluster, usize::MAX)
 }
 
@@ -34,15 +35,15 @@ fn parts_on_silent_servers_count_as_missing_at_once() {
     cluster.slice(3, "copies=2", &[1, 3]);
     cluster.slice(4, "ec=3+2", &[1, 2, 3, 4, 5]);
     cluster.slice(5, "ec=2+1", &[1, 2, 3]);
-    let complete = HealthCounts { live: 5, ..HealthCounts::default() };
+    let complete = SliceHealthCounts { live: 5, ..SliceHealthCounts::default() };
     assert_eq!(counts(&cluster), Some(complete));
     cluster.wait(3, &[3, 4, 5, 6]);
-    let reduced = HealthCounts { under_replicated: 3, at_risk: 2, ..complete };
-    assert_eq!(counts(&cluster), Some(HealthCounts { unavailable: 1, ..reduced }));
+    let reduced = SliceHealthCounts { under_replicated: 3, at_risk: 2, ..complete };
+    assert_eq!(counts(&cluster), Some(SliceHealthCounts { unavailable: 1, ..reduced }));
     cluster.wait(60, &[3, 4, 5, 6]);
     assert_eq!(
         counts(&cluster),
-        Some(HealthCounts { lost: 1, repairing: 3, short_of_servers: 1, ..reduced })
+        Some(SliceHealthCounts { lost: 1, repairing: 3, short_of_servers: 1, ..reduced })
     );
     cluster.wait(0, &ALL);
     assert_eq!(counts(&cluster), Some(complete));
@@ -78,7 +79,7 @@ fn damaged_and_unassigned_parts_count_as_missing() {
     let slice = cluster.slice(2, "copies=2", &[1, 2]);
     cluster.registry.mark_damaged(PartId { slice, index: 1 }, ServerId(2));
     let expected =
-        HealthCounts { live: 2, under_replicated: 2, at_risk: 1, repairing: 2, ..Default::default() };
+        SliceHealthCounts { live: 2, under_replicated: 2, at_risk: 1, repairing: 2, ..Default::default() };
     let pass = HealthCounter::default().advance(&cluster.state, &view(&cluster).unwrap(), 9).unwrap();
     assert_eq!((pass.counts, pass.parts), (expected, [(ServerId(1), 2), (ServerId(2), 1)].into()));
 }

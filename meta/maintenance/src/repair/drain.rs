@@ -12,6 +12,7 @@ use mooseng_core::probe;
 use mooseng_core::setting::Drain;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::State;
+use mooseng_net::proto::admin::DrainProgress;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Orders one part of a slice off a draining server. `from` are the parts that can be read.
@@ -38,21 +39,9 @@ fn allows(drain: Drain, all: &Candidates, info: &SliceInfo, source: ServerId, ta
     drain == Drain::IgnoreRacks || all.keeps_spread(info, source, target)
 }
 
-/// The parts that are left on a draining server. `DrainProgress` in `admin.proto` defines the fields.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct DrainCounts {
-    pub parts: u64,
-    pub bytes: u64,
-    pub without_server: u64,
-    pub without_space: u64,
-    pub without_rack: u64,
-    pub unreadable: u64,
-}
-
-impl DrainCounts {
-    pub fn blocked(&self) -> u64 {
-        self.without_server + self.without_space + self.without_rack + self.unreadable
-    }
+/// The parts that cannot leave a draining server now.
+pub fn blocked_parts(left: &DrainProgress) -> u64 {
+    left.without_server + left.without_space + left.without_rack + left.unreadable
 }
 
 /// Counts the parts on draining servers, by the rules that the planner follows.
@@ -80,7 +69,7 @@ impl DrainCounter {
         Self { candidates: view.candidates(), drains, staying }
     }
 
-    pub fn add(&self, all: &mut BTreeMap<ServerId, DrainCounts>, info: &SliceInfo, is_readable: bool) {
+    pub fn add(&self, all: &mut BTreeMap<ServerId, DrainProgress>, info: &SliceInfo, is_readable: bool) {
         for (_, source) in assigned_parts(info) {
             let Some(drain) = self.drains.get(&source) else { continue };
             let counts = all.entry(source).or_default();

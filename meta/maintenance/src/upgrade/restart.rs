@@ -3,7 +3,7 @@
 //! A chunk server restarts with all its disks.
 
 use super::{BuildSurvey, groups, name};
-use crate::health::HealthPass;
+use crate::health::{HealthPass, incomplete};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
@@ -235,7 +235,7 @@ fn absence(survey: &BuildSurvey) -> Option<RestartStep> {
 
 /// Fails if a slice lacks parts. `pass` must count a state from before the survey.
 pub fn check_slices(pass: &HealthPass, survey: &BuildSurvey) -> Result<(), String> {
-    if pass.counts.incomplete() > 0 {
+    if incomplete(&pass.counts) > 0 {
         return Err("slices lack parts; see `mooseng status`".to_owned());
     }
     // The leader may not have compared the inventory of an emptied disk yet.

@@ -10,12 +10,13 @@ use mooseng_core::event::Event;
 use mooseng_core::id::ServerId;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
-use mooseng_meta_maintenance::health::{HealthCounter, HealthCounts, HealthPass, HealthView, TrashScan};
+use mooseng_meta_maintenance::health::{HealthCounter, HealthPass, HealthView, TrashScan, incomplete};
 use mooseng_meta_maintenance::upgrade::{BuildSurvey, RestartStep, check_slices, name};
 use mooseng_meta_raft::handle::Input;
 use mooseng_meta_raft::inbox::Lane;
 use mooseng_meta_state::State;
 use mooseng_net::process::PERMIT_WINDOW;
+use mooseng_net::proto::admin::SliceHealthCounts;
 use mooseng_net::proto::upgrade::{PermitRestartRequest, SurveyId, SurveyedServer};
 use mooseng_net::rpc::Status;
 use std::collections::BTreeMap;
@@ -124,10 +125,10 @@ impl Health {
         };
         let beyond_repair = pass.counts.lost + pass.counts.short_of_servers;
         if beyond_repair > 0
-            && beyond_repair == pass.counts.incomplete()
+            && beyond_repair == incomplete(&pass.counts)
             && beyond_repair == self.count_trash_beyond_repair(input).await
         {
-            pass.counts = HealthCounts::default();
+            pass.counts = SliceHealthCounts::default();
         }
         Ok(pass)
     }
@@ -165,6 +166,6 @@ impl Question for CountSlices {
         let health = Health { leaders: leader.leaders.clone() };
         let pass = health.count_slices(leader.state.clone()).await;
         let pass = pass.map_err(Status::invalid)?;
-        Ok(leader.share(CountedSlices { incomplete: pass.counts.incomplete(), parts: pass.parts }))
+        Ok(leader.share(CountedSlices { incomplete: incomplete(&pass.counts), parts: pass.parts }))
     }
 }

@@ -13,10 +13,11 @@ use mooseng_core::time::Instant;
 use mooseng_meta_maintenance::batch::Batch;
 use mooseng_meta_maintenance::registry::ServerLiveness;
 use mooseng_meta_maintenance::repair::{
-    self, Crowding, DrainCounter, DrainCounts, Failures, Order, Reason, RebalancePass, RepairPass,
-    RepairSpeed, StillNeeded, Survivors,
+    self, Crowding, DrainCounter, Failures, Order, Reason, RebalancePass, RepairPass, RepairSpeed,
+    StillNeeded, Survivors,
 };
 use mooseng_meta_state::command::{CommandKind, Reply};
+use mooseng_net::proto::admin::DrainProgress;
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -190,7 +191,7 @@ fn check_suspects(
 fn check_reports(view @ View { state, registry, now }: View<'_>) -> Checked {
     same("the counts", repair::count(state, registry, now, None, 10_000), view.count(None, 10_000))?;
     let counter = DrainCounter::new(state, registry, now);
-    let (mut actual, mut expected) = (BTreeMap::new(), BTreeMap::<_, DrainCounts>::new());
+    let (mut actual, mut expected) = (BTreeMap::new(), BTreeMap::<_, DrainProgress>::new());
     let may_return = |server| view.is_maintained(server) || view.liveness(server) != ServerLiveness::Lost;
     for mut info in state.data.slices_from(None) {
         counter.add(&mut actual, &info, view.is_readable(&info));
@@ -207,7 +208,7 @@ fn check_reports(view @ View { state, registry, now }: View<'_>) -> Checked {
             }
             let reasons =
                 [counts.unreadable, counts.without_server, counts.without_rack, counts.without_space];
-            same("the blocked parts", counts.blocked(), reasons.iter().sum())?;
+            same("the blocked parts", repair::blocked_parts(counts), reasons.iter().sum())?;
         }
         let kept = Vec::from_iter(located(&info).filter(|(_, server)| may_return(*server)));
         repair::forget_lost(state, registry, now, &mut info);

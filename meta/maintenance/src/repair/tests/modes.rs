@@ -2,12 +2,13 @@
 
 use super::{Cluster, assert_healthy, ordered_parts, targets};
 use crate::health::{HealthCounter, HealthPass, HealthView};
-use crate::repair::{DrainCounts, StillNeeded, Survivors, check_retirement};
+use crate::repair::{StillNeeded, Survivors, blocked_parts, check_retirement};
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::setting::Drain;
 use mooseng_meta_state::command::{CommandKind, ModeChange, Reply};
 use mooseng_meta_state::fixtures::apply_next;
 use mooseng_meta_state::{ChunkServerRecord, Maintenance};
+use mooseng_net::proto::admin::DrainProgress;
 
 const ALL: [u64; 6] = [1, 2, 3, 4, 5, 6];
 
@@ -33,21 +34,27 @@ fn a_drain_keeps_the_spread_or_says_why_it_cannot_move_a_part() {
     cluster.slice(1, "copies=3", &[1, 2, 3]);
     cluster.drain(1);
     let left = |cluster: &Cluster| cluster.health().drains[&ServerId(1)];
-    let one = DrainCounts { parts: 1, bytes: 100, ..DrainCounts::default() };
+    let one = DrainProgress { parts: 1, bytes: 100, ..DrainProgress::default() };
     assert_eq!((targets(&cluster.plan()), left(&cluster)), (vec![4], one));
     cluster.report_free(4, 0);
-    assert_eq!((targets(&cluster.plan()), left(&cluster)), (vec![], DrainCounts { without_space: 1, ..one }));
+    assert_eq!(
+        (targets(&cluster.plan()), left(&cluster)),
+        (vec![], DrainProgress { without_space: 1, ..one })
+    );
     cluster.drain(4);
-    assert_eq!((targets(&cluster.plan()), left(&cluster)), (vec![], DrainCounts { without_rack: 1, ..one }));
+    assert_eq!(
+        (targets(&cluster.plan()), left(&cluster)),
+        (vec![], DrainProgress { without_rack: 1, ..one })
+    );
     cluster.change_mode(1, ModeChange::Drain(Drain::IgnoreRacks));
     assert_eq!((ordered_parts(&cluster.plan()), left(&cluster)), (vec![(1, 0, Some(1))], one));
     cluster.wait(3, &[1, 2, 3, 4]);
     assert_eq!(
         (targets(&cluster.plan()), left(&cluster)),
-        (vec![], DrainCounts { without_server: 1, ..one })
+        (vec![], DrainProgress { without_server: 1, ..one })
     );
     cluster.wait(3, &[5, 6]);
-    assert_eq!((targets(&cluster.plan()), left(&cluster)), (vec![], DrainCounts { unreadable: 1, ..one }));
+    assert_eq!((targets(&cluster.plan()), left(&cluster)), (vec![], DrainProgress { unreadable: 1, ..one }));
     cluster.wait(0, &[2]);
     assert_eq!(ordered_parts(&cluster.plan()), [(1, 0, Some(1))], "the draining server may be silent");
 }
@@ -57,7 +64,7 @@ fn racks_do_not_block_the_drain_of_a_lost_server() {
     let mut cluster = Cluster::new();
     cluster.slice(1, "copies=3", &[1, 2, 3]);
     [1, 4].into_iter().for_each(|server| cluster.drain(server));
-    let blocked = |cluster: &Cluster| cluster.health().drains[&ServerId(1)].blocked();
+    let blocked = |cluster: &Cluster| blocked_parts(&cluster.health().drains[&ServerId(1)]);
     assert_eq!((cluster.plan().orders.len(), blocked(&cluster)), (0, 1));
     cluster.wait(60, &[2, 3, 4, 5, 6]);
     assert_eq!((cluster.plan().orders.len(), blocked(&cluster)), (1, 0));
