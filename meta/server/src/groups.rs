@@ -25,7 +25,6 @@ use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::time::Instant;
 use mooseng_meta_raft::handle::GroupView;
-use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_state::State;
 use mooseng_net::proto::groups::{
     FindSessionsReply, FindSessionsRequest, GroupMessages, GroupReports, Groups, GroupsClient, LeaderAnswer,
@@ -59,7 +58,7 @@ async fn follow_sessions(server: Arc<MetaServer>) {
     for round in 0.. {
         sleep(&server.env, FOLLOW_PAUSE).await;
         for led in server.copy_due_groups(round).await {
-            let from = cursors.entry(led.state.layout.group()).or_insert(SessionId(0));
+            let from = cursors.entry(led.group).or_insert(SessionId(0));
             server.sessions.end_sessions(&led, from).await;
         }
     }
@@ -80,13 +79,6 @@ async fn report(server: Arc<MetaServer>) {
         let led = server.copy_due_groups(round).await;
         server.send_reports(&led, server.copy_root().await.map(|(_, state)| state));
     }
-}
-
-/// A group other than the root that this server leads, with a copy of its state.
-pub(crate) struct LedGroup {
-    pub(crate) handle: FileServiceHandle,
-    view: GroupView,
-    pub(crate) state: State,
 }
 
 impl Leaders {
@@ -158,14 +150,14 @@ impl Leaders {
         None
     }
 
-    async fn copy_due_groups(&self, round: u64) -> Vec<LedGroup> {
+    async fn copy_due_groups(self: &Arc<Self>, round: u64) -> Vec<Leader<'_>> {
         let mut led = Vec::new();
         for group in self.due_groups(round) {
             if let Ok(handle) = self.replicas.serving(group)
                 && let Ok((view, state)) = handle.copy().await
                 && leads(&view)
             {
-                led.push(LedGroup { handle, view, state });
+                led.push(Leader { leaders: self, group, handle, view, state });
             }
         }
         led

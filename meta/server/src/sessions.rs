@@ -4,7 +4,7 @@
 //! group refuses a registration from a state older than one by which it has ended sessions.
 
 use crate::chunk_servers::leads;
-use crate::groups::{Leader, Leaders, LedGroup, Proto, Question, question};
+use crate::groups::{Leader, Leaders, Proto, Question, question};
 use crate::namespace::{REPLACED, unknown_session};
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::{plant, probe};
@@ -170,7 +170,7 @@ impl Sessions {
     }
 
     /// Checks one page of a group's sessions, and ends those that the root group has ended.
-    pub(super) async fn end_sessions(&self, led: &LedGroup, from: &mut SessionId) {
+    pub(super) async fn end_sessions(&self, led: &Leader<'_>, from: &mut SessionId) {
         let page: Vec<u64> = led
             .state
             .sessions

@@ -2,7 +2,7 @@
 //!
 //! Both go straight to all servers, so they need no quorum of the root group.
 
-use super::LedGroup;
+use super::Leader;
 use crate::MetaServer;
 use crate::groups::Leaders;
 use crate::upgrade::group_survey;
@@ -124,7 +124,7 @@ impl MetaServer {
     }
 
     /// `root` is the state of this server's replica of the root group.
-    pub(super) fn send_reports(&self, led: &[LedGroup], root: Option<State>) {
+    pub(super) fn send_reports(&self, led: &[Leader<'_>], root: Option<State>) {
         let restrictions = self.quotas.restrictions_of(led.iter().map(|group| &group.state).chain(&root));
         let news = root.map(|root| self.known_groups.slots().news_for(&root, MOVES_MAX));
         let mut moves = Vec::from_iter(news.into_iter().flatten().map(|(slot, line)| put_line(slot, line)));
@@ -133,18 +133,16 @@ impl MetaServer {
         let alone = (led.is_empty() && has_news).then_some(led);
         let now = self.now();
         for batch in led.chunks(REPORTS_MAX).chain(alone) {
-            let groups = batch.iter().map(|LedGroup { view, state, .. }| GroupReport {
-                survey: Some(group_survey(state.layout.group(), self.identity.server, view)),
+            let groups = batch.iter().map(|&Leader { group, ref view, ref state, .. }| GroupReport {
+                survey: Some(group_survey(group, self.identity.server, view)),
                 records: state.records_count() as u64,
                 inodes: state.inodes_count() as u64,
                 weight: Some(self.weigh(state)),
                 trash_bytes: GroupTrash::of(state, self.wall()).bytes,
                 trash_owner_bytes: GroupTrash::of(state, self.wall()).owner_bytes,
                 is_deleting: is_deleting(state),
-                has_backlog: self
-                    .tables(state.layout.group())
-                    .with_progress(|progress| now < progress.backlog_until),
-                awaited_sessions: self.known_groups.reports().awaited(state.layout.group()),
+                has_backlog: self.tables(group).with_progress(|progress| now < progress.backlog_until),
+                awaited_sessions: self.known_groups.reports().awaited(group),
             });
             let reports = GroupReports {
                 generation: self.known_groups.generation(),
