@@ -266,8 +266,7 @@ impl Exports for Service {
             (convert::session("session", request.session)?, convert::slice("slice", request.slice)?);
         let right = if request.write { PartRight::Write } else { PartRight::Read };
         let read = ReadRequest::Capability { slice, right };
-        let group = self.server.named_group(request.group)?;
-        let group = self.server.sessions.with_session(group, session).await?;
+        let group = self.server.sessions.in_group(request.group, session).await?;
         match crate::namespace::read_at(group, session, read, Some(requester.clone())).await?.0 {
             ReadReply::Outcome(Ok(_), ..) => {
                 let (capability, proofs) =

@@ -15,7 +15,7 @@ use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{LockKind, Op, Query, Refusal, RequestFate};
 use mooseng_core::telemetry::{SlotUse, Trace};
 use mooseng_meta_service::FileServiceHandle;
-use mooseng_meta_service::exports::Requester;
+use mooseng_meta_service::exports::{Requester, Separation};
 use mooseng_meta_service::leases::Grant;
 use mooseng_meta_service::locks::waits::WaitRequest;
 use mooseng_meta_service::request::{ChangeReply, ClientState, ReadReply, ReadRequest};
@@ -285,8 +285,8 @@ impl Metadata for MetadataService {
 
     async fn keep_alive(&self, call: Call, request: KeepAliveRequest) -> Result<KeepAliveReply, Status> {
         let session = convert::session("session", request.session)?;
-        let (requester, group) = (requester(&call, None)?, self.server.named_group(request.group)?);
-        let group = self.server.sessions.with_session(group, session).await?;
+        let requester = requester(&call, None)?;
+        let group = self.server.sessions.in_group(request.group, session).await?;
         match read_at(group, session, ReadRequest::KeepAlive, requester).await? {
             (ReadReply::Alive { lifetime, is_client_known }, attach_term) => {
                 let client_known = is_client_known || request.client.is_some();
@@ -329,7 +329,6 @@ impl Metadata for MetadataService {
         // Any other change would open an existing file for writing, without a check.
         let may_open = requester.is_none() || matches!(op, Op::Create { .. } | Op::CreateUnnamed { .. });
         let session = convert::session("session", request.session)?;
-        let group = self.server.named_group(request.group);
         let volume = op.shared_volume();
         let accepts_unsafe = request.accepts_unsafe && matches!(op, Op::Commit { .. } | Op::SetAttr { .. });
         let plan = given_plan(request.attached_volume, request.replacements, &op, requester.is_none())?;
@@ -360,7 +359,7 @@ impl Metadata for MetadataService {
         };
         let update = OpenUpdate { session, number: request.hold_number, low_water: request.hold_low_water };
         let open = (may_open && request.hold_number != 0).then_some(update);
-        let group = &self.server.sessions.with_session(group?, session).await?;
+        let group = &self.server.sessions.in_group(request.group, session).await?;
         let route = Route { server: &self.server, group: convert::group(request.group), handle: group, open };
         let send = |kind, client| route.claim_and_send((kind, client));
         let safety = &self.server.safety;
@@ -411,9 +410,8 @@ impl Metadata for MetadataService {
         let session = convert::session("session", request.session)?;
         let caller = convert::caller("caller", request.caller)?;
         let QueryRequest { lease_wanted, attrs_wanted, .. } = request;
-        let group = self.server.named_group(request.group);
         let requester = requester(&call, request.proofs.as_ref())?;
-        let group = self.server.sessions.with_session(group?, session).await?;
+        let group = self.server.sessions.in_group(request.group, session).await?;
         if let Query::Space { inode } = query {
             Box::pin(self.server.quotas.learn_limits(convert::group(request.group), inode)).await?;
         }
@@ -446,14 +444,9 @@ impl Metadata for MetadataService {
                 })
             }
             (ReadReply::Mixed { inode, offset }, _) => {
-                Box::pin(self.server.locations.refuse_erased(convert::group(request.group), inode, offset))
-                    .await?;
-                let now = self.server.now();
-                let planner = &self.server.tables(convert::group(request.group)).planner;
-                planner.lock().demand(inode, offset, now);
-                Err(Status::overloaded(
-                    "a chunk server must first copy the data out of a slice with other data",
-                ))
+                let group = convert::group(request.group);
+                Box::pin(self.server.locations.refuse_erased(group, inode, offset)).await?;
+                Err(self.server.views.demand_separation(group, Separation::Mixed { file: inode, offset }))
             }
             _ => Err(self.server.sessions.refuse_session(session).await),
         }
@@ -502,11 +495,8 @@ impl Metadata for MetadataService {
         let lock = convert::required("lock", request.lock)?.try_into()?;
         let read = ReadRequest::LockWait(WaitRequest { session, number: request.number, inode, lock });
         let requester = requester(&call, request.proofs.as_ref())?;
-        let group = self.server.named_group(request.group)?;
-        match self
-            .read(&call, self.server.sessions.with_session(group, session).await?, session, read, requester)
-            .await?
-        {
+        let group = self.server.sessions.in_group(request.group, session).await?;
+        match self.read(&call, group, session, read, requester).await? {
             (ReadReply::Outcome(outcome, ..), _) => {
                 if outcome == Err(Refusal::Locked) && lock.owner.kind == LockKind::Fcntl {
                     self.server.search_deadlocks(convert::group(request.group));

@@ -147,7 +147,7 @@ impl ViewReader {
         Ok((asked.answer(&state, gate.as_ref()), state.applied()))
     }
 
-    fn demand_separation(&self, group: GroupId, separation: Separation) -> Status {
+    pub(crate) fn demand_separation(&self, group: GroupId, separation: Separation) -> Status {
         let now = self.now();
         let mut planner = self.tables(group).planner.lock();
         match separation {
@@ -200,11 +200,9 @@ impl Views for Service {
         };
         asked.siblings.truncate(ENTRIES_MAX as usize);
         let requester = requester(&call, request.proofs.as_ref())?;
-        let source = Source {
-            session: convert::session("session", request.session)?,
-            requester: requester.as_deref(),
-        };
-        server.sessions.in_group(request.group, source.session).await?;
+        let session = convert::session("session", request.session)?;
+        let source = Source { session, requester: requester.as_deref() };
+        server.sessions.in_group(request.group, session).await?;
         let group = convert::group(request.group);
         let queried = asked.query.inode();
         let map_offset = if let Query::Map { offset, .. } = asked.query { Some(offset) } else { None };
@@ -233,11 +231,9 @@ impl Views for Service {
         request: LastEarlyPurgeRequest,
     ) -> Result<LastEarlyPurgeReply, Status> {
         let requester = requester(&call, None)?;
-        let source = Source {
-            session: convert::session("session", request.session)?,
-            requester: requester.as_deref(),
-        };
-        self.server.sessions.in_group(request.group, source.session).await?;
+        let session = convert::session("session", request.session)?;
+        let source = Source { session, requester: requester.as_deref() };
+        self.server.sessions.in_group(request.group, session).await?;
         let state = self.server.views.state_for(convert::group(request.group), source).await?;
         Ok(LastEarlyPurgeReply { time: state.trash.early_purge().map(|purge| purge.time.0) })
     }
@@ -250,10 +246,8 @@ impl Views for Service {
         let directory = convert::inode("directory", request.directory)?;
         let caller = convert::caller("caller", request.caller)?;
         let requester = requester(&call, None)?;
-        let source = Source {
-            session: convert::session("session", request.session)?,
-            requester: requester.as_deref(),
-        };
+        let session = convert::session("session", request.session)?;
+        let source = Source { session, requester: requester.as_deref() };
         let state = self.server.views.state_for(GroupId::ROOT, source).await?;
         let export = source.export();
         let listing = Operations::those([(request.name.is_empty(), Operation::Readdir)]);
