@@ -89,17 +89,7 @@ impl GarbageCollector {
 /// ([`GarbageCollector`]). A part of a live slice never qualifies, even on an unassigned server: it may just
 /// have been rebuilt there, so [`crate::inventory`] checks more before deleting it.
 pub fn is_deletable(state: &State, slice: SliceId) -> bool {
-    if !state.layout.owns_slot(slice.slot()) {
-        return false;
-    }
-    match state.slice_state(slice) {
-        SliceState::Forgotten => true,
-        SliceState::Pending(_)
-        | SliceState::Unknown
-        | SliceState::Live
-        | SliceState::Inline
-        | SliceState::Garbage => false,
-    }
+    state.layout.owns_slot(slice.slot()) && matches!(state.slice_state(slice), SliceState::Forgotten)
 }
 
 #[cfg(test)]

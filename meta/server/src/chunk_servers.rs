@@ -105,7 +105,7 @@ impl MetaServer {
         if principal.role() != Role::Gateway {
             pools.iter_mut().for_each(|pool| pool.free_by_count.clear());
         }
-        let progress = self.with_progress(|progress| *progress);
+        let progress = tables.with_progress(|progress| *progress);
         let slices = progress.counts.map(|counts| SlicesStatus {
             live: counts.live,
             under_replicated: counts.under_replicated,

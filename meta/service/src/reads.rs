@@ -208,6 +208,7 @@ impl FileStateMachine {
         }
         self.limit_to_local_data(&mut read.request);
         let applied = self.group.replica().applied();
+        let reply = |outcome| ReadReply::Outcome(outcome, applied, Grant::default());
         match &read.request {
             ReadRequest::KeepAlive | ReadRequest::Recalls(_) if self.contacts.is_ending(read.session) => {
                 probe!("session kept alive too late");
@@ -217,20 +218,16 @@ impl FileStateMachine {
                 lifetime: self.contacts.lifetime(),
                 is_client_known: self.clients.contains_key(&read.session),
             },
-            ReadRequest::Query { caller, query: inner, .. } => {
-                ReadReply::Outcome(query(&self.group.state, caller, inner), applied, Grant::default())
-            }
+            ReadRequest::Query { caller, query: inner, .. } => reply(query(&self.group.state, caller, inner)),
             ReadRequest::Open { caller, inode, access, .. } => {
                 let check = Query::Access { inode: *inode, access: *access };
-                ReadReply::Outcome(query(&self.group.state, caller, &check), applied, Grant::default())
+                reply(query(&self.group.state, caller, &check))
             }
             ReadRequest::Release { .. }
             | ReadRequest::Attach { .. }
             | ReadRequest::LockWait(_)
             | ReadRequest::Admit
-            | ReadRequest::Capability { .. } => {
-                ReadReply::Outcome(Ok(Answer::Done), applied, Grant::default())
-            }
+            | ReadRequest::Capability { .. } => reply(Ok(Answer::Done)),
         }
     }
 

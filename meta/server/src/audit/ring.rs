@@ -49,8 +49,7 @@ impl NoteRing {
         }
         for text in [&mut note.detail, &mut note.error] {
             if text.len() > TEXT_BYTES_MAX {
-                let end = (0..=TEXT_BYTES_MAX).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
-                text.replace_range(end.., "…");
+                text.replace_range(text.floor_char_boundary(TEXT_BYTES_MAX).., "…");
             }
         }
         let principal = Arc::<str>::from(note.principal.as_str());

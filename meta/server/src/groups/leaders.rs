@@ -4,7 +4,6 @@
 
 use super::questions::{Question, Share, answer, put_question, read_answer};
 use crate::MetaServerConfig;
-use crate::maintenance::MaintenanceProgress;
 use crate::replicas::ReplicaTable;
 use crate::snapshots::Failure;
 use crate::tables::LeaderTables;
@@ -175,10 +174,6 @@ impl Leaders {
     /// The tables of a group that this server hosts.
     pub(crate) fn tables(&self, group: GroupId) -> &LeaderTables {
         self.tables[group.0 as usize].get_or_init(|| Box::new(LeaderTables::new(&self.config)))
-    }
-
-    pub(crate) fn with_progress<T>(&self, access: impl FnOnce(&mut MaintenanceProgress) -> T) -> T {
-        self.tables(GroupId::ROOT).with_progress(access)
     }
 
     pub(crate) fn with_registry<T>(&self, access: impl FnOnce(&mut Registry) -> T) -> T {

@@ -17,7 +17,6 @@ use mooseng_storage::JournalConfig;
 use std::time::Duration;
 
 pub(super) const AUTHORITY_LIFETIME: Duration = Duration::from_secs(100 * 365 * 86_400);
-const FIRST_GROUP: GroupId = GroupId(1);
 
 /// A cluster that exists only in memory so far.
 pub struct Founding {
@@ -71,7 +70,7 @@ impl Founding {
         let authority =
             env.authority().create_authority(cluster, Validity::starting(start, AUTHORITY_LIFETIME))?;
         let sealed_key = env.authority().seal(&master_key, &authority.key.0)?;
-        let mut state = State::of_group(state, FIRST_GROUP, groups);
+        let mut state = State::of_group(state, GroupId::ROOT, groups);
         state
             .hosts
             .found_authority(AuthorityRecord { certificate: authority.certificate.clone(), sealed_key });
@@ -147,14 +146,14 @@ impl Founding {
         journal: JournalConfig,
     ) -> Result<(), MetaServerError> {
         let (cluster, voters, state) = (self.cluster, self.voters.clone(), *self.state.config());
-        let config = FormatConfig { cluster, server, group: FIRST_GROUP, voters, state, journal };
+        let config = FormatConfig { cluster, server, group: GroupId::ROOT, voters, state, journal };
         let others = (2..=u64::from(self.groups)).map(GroupId);
         let others = others.map(|group| {
             let mut state = State::of_group(state, group, self.groups);
             state.inherit_keys(&self.state);
             (group, state)
         });
-        let states = [(FIRST_GROUP, self.state.clone())].into_iter().chain(others).collect();
+        let states = [(GroupId::ROOT, self.state.clone())].into_iter().chain(others).collect();
         format::format_with(target, config, states).await
     }
 }

@@ -44,8 +44,7 @@ pub(super) fn checked(mut report: MetaloggerReport) -> Result<MetaloggerReport, 
 }
 
 fn one_line(text: &str, bytes_max: usize) -> String {
-    let fitting = text.char_indices().take_while(|(at, letter)| at + letter.len_utf8() <= bytes_max);
-    fitting.map(|(_, letter)| if letter.is_control() { ' ' } else { letter }).collect()
+    text[..text.floor_char_boundary(bytes_max)].replace(char::is_control, " ")
 }
 
 impl Announcements {

@@ -30,7 +30,7 @@ pub(crate) async fn check_all(server: Arc<MetaServer>) {
             let root = &view.answer.members;
             let lacks_keys = server.keyring().locked() > 0;
             server.conditions.lock().set_lacks_keys(lacks_keys);
-            server.review_condition(root);
+            server.conditions.lock().review(root, server.now());
             let mut checks = Vec::new();
             for (_, peer) in root.iter() {
                 if peer.server != server.identity.server {
@@ -58,11 +58,6 @@ impl MetaServer {
         // A refusal shows that the padding has arrived.
         let has_passed = matches!(result, Ok(_) | Err(CallError::Overloaded | CallError::Status(_)));
         self.conditions.lock().on_link_check(peer.server, has_passed);
-        self.review_condition(root);
-    }
-
-    fn review_condition(&self, root: &Members) {
-        let now = self.now();
-        self.conditions.lock().review(root, now);
+        self.conditions.lock().review(root, self.now());
     }
 }

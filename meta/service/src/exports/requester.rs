@@ -156,20 +156,15 @@ impl Requester {
 
     /// The proofs for everything that a reply shows.
     pub fn prove_reply(&self, outcome: &Outcome, attrs: &[Attr]) -> Option<Proofs> {
-        let (shown, slices) = match outcome {
-            Ok(Answer::Attr(attr)) => (vec![attr.inode], &[][..]),
-            Ok(Answer::Elsewhere { inode, .. }) => (vec![*inode], &[][..]),
-            Ok(Answer::Entries { .. }) if self.admitted().lists_names_only => (Vec::new(), &[][..]),
-            Ok(Answer::Entries { entries, .. }) => {
-                (entries.iter().map(|entry| entry.inode).collect(), &[][..])
-            }
+        let shown = match outcome {
+            Ok(Answer::Attr(Attr { inode, .. }) | Answer::Elsewhere { inode, .. }) => vec![*inode],
+            Ok(Answer::Entries { .. }) if self.admitted().lists_names_only => Vec::new(),
+            Ok(Answer::Entries { entries, .. }) => entries.iter().map(|entry| entry.inode).collect(),
             // The ids must come from the answer. A retry may name any others.
-            Ok(Answer::Batch(answer)) => {
-                (answer.created.iter().flat_map(|range| range.ids()).collect(), &[][..])
-            }
-            Ok(Answer::Map { slices, .. }) => (Vec::new(), &slices[..]),
-            _ => (Vec::new(), &[][..]),
+            Ok(Answer::Batch(answer)) => answer.created.iter().flat_map(|range| range.ids()).collect(),
+            _ => Vec::new(),
         };
+        let slices = if let Ok(Answer::Map { slices, .. }) = outcome { &slices[..] } else { &[] };
         // The attributes of a listing belong to its entries.
         let attrs = if matches!(outcome, Ok(Answer::Entries { .. })) { &[] } else { attrs };
         self.prove(shown.into_iter().chain(attrs.iter().map(|attr| attr.inode)), slices)

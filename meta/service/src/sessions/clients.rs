@@ -51,10 +51,7 @@ impl ClientRecord {
     }
 
     pub fn new(peer: Address, principal: Option<Principal>, info: &ClientInfo) -> Self {
-        let cut = |text: &str| {
-            let end = (0..=TEXT_BYTES_MAX).rfind(|end| text.is_char_boundary(*end));
-            text[..end.unwrap_or(0)].to_owned()
-        };
+        let cut = |text: &str| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
         let ClientInfo { program, build, host, mount_point, lost_and_found, open_files, .. } = info;
         let lost_and_found = lost_and_found.iter().take(LISTED_MAX).map(|path| cut(path)).collect();
         // Commands show these within their own sentences.
