@@ -7,7 +7,7 @@ pub use quiet::HOLD_MAX;
 pub use source::{Source, WatchError};
 
 use crate::events::{Cursor, EVENTS_MAX, Filter, NOW, OLDEST};
-use crate::feed::event::Event;
+use crate::feed::event::{Event, EventOp};
 use mooseng_core::env::{Env, async_trait, sleep, timeout};
 use mooseng_core::event::Event as LogLine;
 use mooseng_core::plant;
@@ -88,7 +88,7 @@ async fn follow_from(
 ) -> Result<Option<String>, WatchError> {
     let mut saved_at = env.clock().now();
     let mut quiet = Quiet::new(options.quiet, options.filter.clone(), start);
-    let operations = Vec::from_iter(quiet.operations().iter().map(|operation| operation.name().to_owned()));
+    let operations = Vec::from_iter(quiet.operations().iter().map(EventOp::to_string));
     loop {
         let wait = quiet.next_release().map_or(WAIT_MAX, |due| due.since(env.clock().now()).min(WAIT_MAX));
         let request = ReadEventsRequest {

@@ -142,7 +142,7 @@ fn lines(events: &[Event], line: fn(&Event) -> String) -> String {
 }
 
 fn text(event: &Event) -> String {
-    let mut line = format!("{}  {:10}  ", utc(event.time), event.op.name());
+    let mut line = format!("{}  {:10}  ", utc(event.time), event.op);
     if let Some(from) = &event.from {
         line.extend([quoted(from).as_str(), if event.is_exchange { " <-> " } else { " -> " }]);
     }

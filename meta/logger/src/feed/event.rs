@@ -8,6 +8,7 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{FileKind, parse_path_text, path_text};
 use mooseng_core::time::WallTime;
 use serde::{Deserialize, Serialize};
+use std::fmt;
 
 /// What a line reports.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
@@ -44,26 +45,15 @@ impl EventOp {
         Self::FEED.contains(&self)
     }
 
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Create => "create",
-            Self::Link => "link",
-            Self::Remove => "remove",
-            Self::Rename => "rename",
-            Self::Write => "write",
-            Self::Attributes => "attributes",
-            Self::Gap => "gap",
-            Self::Refused => "refused",
-            Self::Session => "session",
-            Self::Admin => "admin",
-            Self::Call => "call",
-            Self::Open => "open",
-            Self::Lost => "lost",
-        }
-    }
-
     pub fn from_name(name: &str) -> Option<Self> {
         serde_json::from_value(name.into()).ok()
+    }
+}
+
+/// The name in the JSON form.
+impl fmt::Display for EventOp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
     }
 }
 

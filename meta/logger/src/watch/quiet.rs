@@ -220,7 +220,7 @@ mod tests {
         let now = Instant::ZERO + Duration::from_secs(second);
         let show = |event: Event| {
             let path = String::from_utf8(event.path.unwrap()).unwrap();
-            format!("{} {path} {}", event.op.name(), event.cursor.unwrap())
+            format!("{} {path} {}", event.op, event.cursor.unwrap())
         };
         quiet.take(events, position.to_string(), is_at_end, now).into_iter().map(show).collect()
     }

@@ -30,7 +30,7 @@ pub(super) async fn run(
     period: Period,
     format: Format,
 ) -> Result<(), CliError> {
-    let operations = EventOp::FEED.into_iter().chain([EventOp::Refused]).map(|op| op.name().to_owned());
+    let operations = EventOp::FEED.into_iter().chain([EventOp::Refused]).map(|op| op.to_string());
     let request = SearchAuditRequest {
         path: path.to_bytes().into(),
         operations: operations.collect(),

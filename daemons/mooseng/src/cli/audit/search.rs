@@ -176,7 +176,7 @@ fn cells(event: &Event) -> [String; 15] {
     let number = |number: Option<u64>| number.map(|number| number.to_string()).unwrap_or_default();
     [
         utc(event.time),
-        event.op.name().to_owned(),
+        event.op.to_string(),
         path(&event.path),
         path(&event.from),
         words(&event.principal),

@@ -27,9 +27,8 @@ fn run(names: &mut Names, script: &str) -> String {
     let show = |event: &Event| {
         let paths =
             event.from.iter().chain(&event.path).map(|path| String::from_utf8_lossy(path).into_owned());
-        let op = if event.is_exchange { "exchange" } else { event.op.name() };
-        let words =
-            [op.to_owned()].into_iter().chain(paths).chain(event.links.map(|links| links.to_string()));
+        let op = if event.is_exchange { "exchange".to_owned() } else { event.op.to_string() };
+        let words = [op].into_iter().chain(paths).chain(event.links.map(|links| links.to_string()));
         Vec::from_iter(words).join(" ")
     };
     Vec::from_iter(events(names, &Vec::from_iter(script.split(' ').map(edit))).iter().map(show)).join(", ")

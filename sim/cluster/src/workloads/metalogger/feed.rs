@@ -213,7 +213,7 @@ impl<'a> Follower<'a> {
                 events.iter().any(|event| (event.op, event.inode) == (op, Some(inode)) && is_in_time(event));
             let is_visible = || self.tree.iter().flatten().any(|(_, named)| *named == inode);
             if !has_event && (inode.volume().is_none() || is_visible()) {
-                return Err(format!("entry {index} of group {group} has no `{}` for {inode}", op.name()));
+                return Err(format!("entry {index} of group {group} has no `{op}` for {inode}"));
             }
         }
         let (Some(tree), Some(scanned)) = (&self.tree, self.history.scan(positions)) else { return Ok(()) };
