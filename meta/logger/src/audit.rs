@@ -8,5 +8,4 @@ mod verify;
 
 pub use inbox::NoteInbox;
 pub use reporting::report_chain;
-pub use service::AuditService;
 pub use verify::{Verdict, verify};

@@ -16,5 +16,5 @@ pub use files::{EventFile, LineReader, list_files};
 pub use filter::Filter;
 pub use names::check_name;
 pub use round::{Chain, Head, Round};
-pub use service::{EVENTS_MAX, FeedService};
+pub use service::EVENTS_MAX;
 pub use store::{EventStore, EventsConfig};

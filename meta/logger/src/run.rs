@@ -3,8 +3,8 @@
 use crate::announce::announce_to;
 use crate::archive::ArchiveError;
 use crate::archiver::Archiver;
-use crate::audit::{self, AuditService};
-use crate::events::{EventStore, FeedService};
+use crate::audit;
+use crate::events::EventStore;
 use crate::{Context, feed, points};
 use futures::future::{Either, join3, select};
 use mooseng_core::env::{Address, DiskError, Listener, sleep};
@@ -42,9 +42,8 @@ pub async fn run(context: Context, listener: Option<Box<dyn Listener>>) -> Resul
         env.spawn("feed", feed::run(context.clone(), events.clone()));
         env.spawn("chain of the audit log", audit::report_chain(context.clone(), events.clone()));
         if let Some(listener) = listener {
-            let feed = FeedHandler::new(FeedService::new(env.clone(), events.clone()));
-            let audit = AuditHandler::new(AuditService::new(env.clone(), events.clone()));
-            env.spawn("consumers", serve(env.clone(), listener, (feed, audit), limits, admission.clone()));
+            let services = (FeedHandler::new(events.clone()), AuditHandler::new(events.clone()));
+            env.spawn("consumers", serve(env.clone(), listener, services, limits, admission.clone()));
         }
     }
     let work = join3(

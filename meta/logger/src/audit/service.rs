@@ -4,11 +4,11 @@ use super::reporting::mark_of;
 use super::search::{Piece, Search, gap, next_piece};
 use crate::events::{Cursor, EventFile, EventStore, list_files};
 use bytes::Bytes;
-use mooseng_core::env::{DiskError, Env, FRAME_HEAD_BYTES_MAX, OpenMode};
+use mooseng_core::env::{DiskError, FRAME_HEAD_BYTES_MAX, OpenMode};
 use mooseng_net::proto::audit::{
     Audit, ReadAuditReply, ReadAuditRequest, SearchAuditReply, SearchAuditRequest,
 };
-use mooseng_net::rpc::{Call, Code, Status};
+use mooseng_net::rpc::{Call, Status};
 use std::ops::Range;
 
 /// A reply must fit into a frame.
@@ -17,14 +17,8 @@ const PIECES_MAX: usize = 8;
 /// A file covers an hour. The rest allows for the clocks of the metadata servers.
 const FILE_SPAN_NANOS: i64 = 65 * 60 * 1_000_000_000;
 
-#[derive(Clone)]
-pub struct AuditService {
-    env: Env,
-    store: EventStore,
-}
-
 fn unavailable(error: DiskError) -> Status {
-    Status::new(Code::Unavailable, error.to_string())
+    Status::unavailable(error.to_string())
 }
 
 /// Events may come late, so only the start of a period can exclude a file.
@@ -32,12 +26,8 @@ fn is_before(file: &EventFile, since: i64) -> bool {
     file.hour.0.saturating_add(FILE_SPAN_NANOS) <= since
 }
 
-impl AuditService {
-    pub fn new(env: Env, store: EventStore) -> Self {
-        Self { env, store }
-    }
-
-    async fn read(&self, file: &EventFile, offset: u64, length: u64) -> Result<Bytes, DiskError> {
+impl EventStore {
+    async fn read_bytes(&self, file: &EventFile, offset: u64, length: u64) -> Result<Bytes, DiskError> {
         self.env.disk().open(&file.path(), OpenMode::Existing).await?.read_at(offset, length as usize).await
     }
 
@@ -51,7 +41,7 @@ impl AuditService {
     ) -> Result<(Vec<String>, u64), Status> {
         let length = piece.end - piece.start;
         let far_end = if is_backward { file.start } else { file.end() };
-        let bytes = match self.read(file, piece.start - file.start, length).await {
+        let bytes = match self.read_bytes(file, piece.start - file.start, length).await {
             Ok(bytes) if bytes.len() as u64 == length => bytes,
             Ok(_) | Err(DiskError::NotFound { .. }) => {
                 return Ok((vec![gap(file.hour, &format!("{} is gone or cut short", file.path()))], far_end));
@@ -67,12 +57,11 @@ impl AuditService {
     }
 }
 
-impl Audit for AuditService {
+impl Audit for EventStore {
     async fn search_audit(&self, _: Call, request: SearchAuditRequest) -> Result<SearchAuditReply, Status> {
-        let invalid = |line: String| Status::new(Code::Invalid, line);
         let is_backward = request.newest_first;
         let since = request.since;
-        let head = self.store.head().cursor;
+        let head = self.head().cursor;
         let mut position = match request.after.parse::<Cursor>() {
             _ if request.after.is_empty() => {
                 if is_backward {
@@ -82,12 +71,10 @@ impl Audit for AuditService {
                 }
             }
             Ok(after) if after.feed == head.feed => after.offset,
-            _ => {
-                return Err(invalid("after: is not from this metalogger; begin the search again".to_owned()));
-            }
+            _ => return Err(Status::invalid("after: is not from this metalogger; begin the search again")),
         };
-        let search = Search::new(request).map_err(invalid)?;
-        let mut files = self.store.files();
+        let search = Search::new(request).map_err(Status::invalid)?;
+        let mut files = self.files();
         let oldest = files.first().filter(|oldest| oldest.start > 0 && !is_before(oldest, since));
         let expiry = oldest.map(|oldest| gap(oldest.hour, "earlier events have expired"));
         files.retain(|file| !is_before(file, since));
@@ -118,7 +105,7 @@ impl Audit for AuditService {
     }
 
     async fn read_audit(&self, _: Call, request: ReadAuditRequest) -> Result<ReadAuditReply, Status> {
-        let head = self.store.head();
+        let head = self.head();
         let newest = Some(mark_of(head));
         // The files as they are on the disk, without a round that is being written.
         let mut files = list_files(&self.env).await.map_err(unavailable)?;
@@ -130,7 +117,7 @@ impl Audit for AuditService {
             if file.name < request.file || length == 0 {
                 continue;
             }
-            let data = self.read(file, offset, length.min(PIECE_BYTES)).await.map_err(unavailable)?;
+            let data = self.read_bytes(file, offset, length.min(PIECE_BYTES)).await.map_err(unavailable)?;
             return Ok(ReadAuditReply { file: file.name.clone(), start: file.start, data, newest });
         }
         Ok(ReadAuditReply { newest, ..ReadAuditReply::default() })

@@ -8,7 +8,7 @@ use mooseng_core::calendar::parse_utc;
 use mooseng_core::env::{DiskError, Env, OpenMode};
 use mooseng_core::time::WallTime;
 use mooseng_net::proto::feed::NamedCursor;
-use mooseng_net::rpc::{Code, Status};
+use mooseng_net::rpc::Status;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -68,12 +68,12 @@ impl EventStore {
         };
         if changed.0.len() > NAMES_MAX {
             let remedy = "end one with `mooseng file watch --name NAME --forget`";
-            return Err(Status::new(Code::Invalid, format!("name: there are {NAMES_MAX} already; {remedy}")));
+            return Err(Status::invalid(format!("name: there are {NAMES_MAX} already; {remedy}")));
         }
         loop {
             let Err(error) = changed.save(&self.env).await else { break };
             if !matches!(error, DiskError::NoSpace { .. }) || self.give_way().await != Ok(true) {
-                return Err(Status::new(Code::Unavailable, error.to_string()));
+                return Err(Status::unavailable(error.to_string()));
             }
         }
         *names = changed;

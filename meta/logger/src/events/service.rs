@@ -8,13 +8,13 @@ use super::round::parse_end;
 use super::store::EventStore;
 use crate::feed::event::{Event, EventOp};
 use bytes::Bytes;
-use mooseng_core::env::{Env, timeout_at};
+use mooseng_core::env::timeout_at;
 use mooseng_core::time::WallTime;
 use mooseng_net::proto::feed::{
     Feed, ListCursorsReply, ListCursorsRequest, ReadEventsReply, ReadEventsRequest, SetCursorReply,
     SetCursorRequest,
 };
-use mooseng_net::rpc::{Call, Code, Status};
+use mooseng_net::rpc::{Call, Status};
 use std::time::Duration;
 
 /// The most events in one reply, and in one run of a hook.
@@ -24,30 +24,24 @@ const READ_BYTES_MAX: u64 = 256 << 10;
 const LINE_BYTES_MAX: usize = 512 << 10;
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-#[derive(Clone)]
-pub struct FeedService {
-    env: Env,
-    store: EventStore,
-}
-
-impl FeedService {
-    pub fn new(env: Env, store: EventStore) -> Self {
-        Self { env, store }
-    }
-
+impl EventStore {
     fn resolve(&self, cursor: &str) -> Result<Cursor, Status> {
         match cursor {
-            "" | NOW => Ok(self.store.head().cursor),
-            OLDEST => Ok(self.store.oldest()),
+            "" | NOW => Ok(self.head().cursor),
+            OLDEST => Ok(self.oldest()),
             _ => cursor.parse().map_err(|why| invalid("cursor", why)),
         }
     }
 
     /// The events in the next piece of the feed, and the cursor after that piece.
-    pub(super) async fn read(&self, after: Cursor, filter: &Filter) -> Result<(Vec<String>, Cursor), Status> {
-        let next = self.store.read(after, READ_BYTES_MAX).await;
+    pub(super) async fn read_filtered(
+        &self,
+        after: Cursor,
+        filter: &Filter,
+    ) -> Result<(Vec<String>, Cursor), Status> {
+        let next = self.read(after, READ_BYTES_MAX).await;
         let now = self.env.clock().wall();
-        match next.map_err(|error| Status::new(Code::Unavailable, error.to_string()))? {
+        match next.map_err(|error| Status::unavailable(error.to_string()))? {
             Next::Gap { resume, reason } => Ok((vec![gap(resume, now, reason)], resume)),
             Next::Lines(lines) => {
                 let bytes = lines.iter().map(|(_, line)| line.len()).sum();
@@ -94,10 +88,10 @@ fn gap(resume: Cursor, now: WallTime, reason: &str) -> String {
 }
 
 fn invalid(field: &str, why: String) -> Status {
-    Status::new(Code::Invalid, format!("{field}: {why}"))
+    Status::invalid(format!("{field}: {why}"))
 }
 
-impl Feed for FeedService {
+impl Feed for EventStore {
     async fn read_events(&self, _: Call, request: ReadEventsRequest) -> Result<ReadEventsReply, Status> {
         let mut cursor = self.resolve(&request.cursor)?;
         if request.path.first().is_some_and(|byte| *byte != b'/') {
@@ -109,24 +103,24 @@ impl Feed for FeedService {
         let end = self.env.clock().now() + WAIT_MAX.min(Duration::from_millis(request.wait_ms.into()));
         loop {
             let events;
-            (events, cursor) = self.read(cursor, &filter).await?;
-            let has_more = cursor != self.store.head().cursor;
+            (events, cursor) = self.read_filtered(cursor, &filter).await?;
+            let has_more = cursor != self.head().cursor;
             if !events.is_empty() || self.env.clock().now() >= end {
                 return Ok(ReadEventsReply { events, cursor: cursor.to_string(), has_more });
             }
-            let _ = timeout_at(&self.env, end, self.store.wait_beyond(cursor)).await;
+            let _ = timeout_at(&self.env, end, self.wait_beyond(cursor)).await;
         }
     }
 
     async fn set_cursor(&self, _: Call, request: SetCursorRequest) -> Result<SetCursorReply, Status> {
         check_name(&request.name).map_err(|why| invalid("name", why))?;
         let cursor = if request.cursor.is_empty() { None } else { Some(self.resolve(&request.cursor)?) };
-        self.store.set_cursor(request.name, cursor).await?;
+        self.set_cursor(request.name, cursor).await?;
         Ok(SetCursorReply {})
     }
 
     async fn list_cursors(&self, _: Call, _: ListCursorsRequest) -> Result<ListCursorsReply, Status> {
-        let cursors = self.store.named_cursors().await;
-        Ok(ListCursorsReply { cursors, newest: self.store.head().cursor.to_string() })
+        let cursors = self.named_cursors().await;
+        Ok(ListCursorsReply { cursors, newest: self.head().cursor.to_string() })
     }
 }

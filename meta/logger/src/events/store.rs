@@ -46,7 +46,7 @@ impl EventsConfig {
 /// The event files of a metalogger. Readers see only synced rounds, and the writer never waits for them.
 #[derive(Clone)]
 pub struct EventStore {
-    pub(super) env: Env,
+    pub(crate) env: Env,
     config: EventsConfig,
     clock: Arc<SavedClock>,
     pub(super) synced: Arc<Mutex<Synced>>,

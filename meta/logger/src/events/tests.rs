@@ -57,12 +57,11 @@ impl Host {
     /// The numbers of all events after the cursor. A gap is `None`.
     fn read(&mut self, after: Option<Cursor>) -> Vec<Option<u64>> {
         let read = self.with_store(move |store| async move {
-            let service = FeedService::new(store.env.clone(), store.clone());
             let mut cursor = after.unwrap_or(store.oldest());
             let mut numbers = Vec::new();
             while cursor != store.head().cursor {
                 let events;
-                (events, cursor) = service.read(cursor, &Filter::default()).await.unwrap();
+                (events, cursor) = store.read_filtered(cursor, &Filter::default()).await.unwrap();
                 numbers.extend(
                     events.iter().map(|line| Event::parse(line.as_bytes()).unwrap().id.parse::<u64>().ok()),
                 );
