@@ -1,6 +1,6 @@
 //! The slices of each format, and their totals. Derived from the live slices, slot by slot. It knows no definition.
 
-use crate::store::by_slot::Summand;
+use crate::store::by_slot::summand;
 use crate::{Data, Live, State, fields};
 use mooseng_core::class::SliceFormat;
 use mooseng_core::id::SliceId;
@@ -18,28 +18,7 @@ pub struct FormatTotal {
 }
 
 fields!(closed struct FormatTotal { slices, plain, stored, inline, held });
-
-impl FormatTotal {
-    fn combine(self, other: Self, by: fn(u64, u64) -> u64) -> Self {
-        Self {
-            slices: by(self.slices, other.slices),
-            plain: by(self.plain, other.plain),
-            stored: by(self.stored, other.stored),
-            inline: by(self.inline, other.inline),
-            held: by(self.held, other.held),
-        }
-    }
-}
-
-impl Summand for FormatTotal {
-    fn plus(self, other: Self) -> Self {
-        self.combine(other, u64::plus)
-    }
-
-    fn minus(self, other: Self) -> Self {
-        self.combine(other, u64::minus)
-    }
-}
+summand!(FormatTotal { slices, plain, stored, inline, held });
 
 impl Data {
     /// Every format that a record of this group has, in the order of the raw values.

@@ -3,7 +3,7 @@
 
 use super::cut::VisibleExtents;
 use super::recent::{FileChange, SliceChange, is_thinned};
-use crate::store::by_slot::{SlotSums, Summand};
+use crate::store::by_slot::{SlotSums, Summand, summand};
 use crate::{
     Backups, Data, ExtentKey, ExtentRecord, Garbage, Layout, Live, PartServers, Pending, SliceCounter,
     SliceTime, SlotSet, State,
@@ -32,28 +32,10 @@ impl Usage {
     pub fn live(&self) -> u64 {
         self.stored - self.dead + self.inline
     }
-
-    fn combine(self, other: Self, by: fn(u64, u64) -> u64) -> Self {
-        Self {
-            stored: by(self.stored, other.stored),
-            dead: by(self.dead, other.dead),
-            inline: by(self.inline, other.inline),
-            held: by(self.held, other.held),
-        }
-    }
 }
 
 crate::fields!(closed struct Usage { stored, dead, inline, held });
-
-impl Summand for Usage {
-    fn plus(self, other: Self) -> Self {
-        self.combine(other, u64::plus)
-    }
-
-    fn minus(self, other: Self) -> Self {
-        self.combine(other, u64::minus)
-    }
-}
+summand!(Usage { stored, dead, inline, held });
 
 impl Live {
     /// What the slice counts while files refer to it.

@@ -1,6 +1,6 @@
 //! Which parts the state assigns to each chunk server, and their totals. Derived from the live slices, slot by slot.
 
-use crate::store::by_slot::{Partitioned, Summand};
+use crate::store::by_slot::{Partitioned, summand};
 use crate::{Data, Live, SliceChange, State, fields};
 use mooseng_core::class::StorageClass;
 use mooseng_core::erasure::Layout;
@@ -26,27 +26,9 @@ pub struct ClassTotal {
 }
 
 fields!(closed struct PartTotal { bytes, digest });
+summand!(PartTotal { bytes, digest });
 fields!(closed struct ClassTotal { slices, bytes });
-
-impl Summand for PartTotal {
-    fn plus(self, other: Self) -> Self {
-        Self { bytes: self.bytes.plus(other.bytes), digest: self.digest.plus(other.digest) }
-    }
-
-    fn minus(self, other: Self) -> Self {
-        Self { bytes: self.bytes.minus(other.bytes), digest: self.digest.minus(other.digest) }
-    }
-}
-
-impl Summand for ClassTotal {
-    fn plus(self, other: Self) -> Self {
-        Self { slices: self.slices.plus(other.slices), bytes: self.bytes.plus(other.bytes) }
-    }
-
-    fn minus(self, other: Self) -> Self {
-        Self { slices: self.slices.minus(other.slices), bytes: self.bytes.minus(other.bytes) }
-    }
-}
+summand!(ClassTotal { slices, bytes });
 
 /// Stands for the class of slices in buckets, whose redundancy is unknown. No class has this number.
 const IN_BUCKET: u32 = 0;

@@ -8,7 +8,7 @@ mod map;
 mod sums;
 
 pub(crate) use key::SlotKey;
-pub(crate) use sums::{SlotSums, Summand};
+pub(crate) use sums::{SlotSums, Summand, summand};
 
 use super::summary::Summary;
 use super::tree::Tree;

@@ -3,7 +3,7 @@
 //! A slot's *queues* are sorted by expiry. A second, small index has the head of each, so no search visits all owners.
 
 use super::{RemovedName, TrashedInode};
-use crate::store::by_slot::Summand;
+use crate::store::by_slot::summand;
 use crate::store::tree::Tree;
 use crate::{Data, EntryKey, Namespace, State, Trash, fields};
 use mooseng_core::age::ClockHistory;
@@ -61,6 +61,7 @@ fields!(closed enum TrashKey {
 });
 fields!(closed struct TrashItem { expiry, record });
 fields!(closed struct TrashTotal { records, files, bytes, extra_memory });
+summand!(TrashTotal { records, files, bytes, extra_memory });
 
 impl TrashTotal {
     /// A rough estimate, to compare owners.
@@ -69,28 +70,6 @@ impl TrashTotal {
             + self.files * INODE_MEMORY
             + self.bytes / SLICE_BYTES * SLICE_MEMORY
             + self.extra_memory
-    }
-}
-
-impl Summand for TrashTotal {
-    fn plus(self, other: Self) -> Self {
-        let Self { records, files, bytes, extra_memory } = self;
-        Self {
-            records: records.plus(other.records),
-            files: files.plus(other.files),
-            bytes: bytes.plus(other.bytes),
-            extra_memory: extra_memory.plus(other.extra_memory),
-        }
-    }
-
-    fn minus(self, other: Self) -> Self {
-        let Self { records, files, bytes, extra_memory } = self;
-        Self {
-            records: records.minus(other.records),
-            files: files.minus(other.files),
-            bytes: bytes.minus(other.bytes),
-            extra_memory: extra_memory.minus(other.extra_memory),
-        }
     }
 }
 

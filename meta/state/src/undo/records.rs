@@ -1,6 +1,6 @@
 //! The table of undo records, with its index by verdict and its totals.
 
-use crate::store::by_slot::{BySlot, SlotKey, SlotSums, Summand};
+use crate::store::by_slot::{BySlot, SlotKey, SlotSums, Summand, summand};
 use crate::store::field::keyed_records;
 use crate::store::tree::Tree;
 use crate::{Inode, Keyed, Undo, fields};
@@ -52,6 +52,7 @@ pub(crate) type UndoTotals = SlotSums<(Verdict, Option<VolumeId>), UndoTotal>;
 fields!(closed struct UndoKey { inode, until });
 fields!(struct UndoRecord { inode, verdict, file, bytes });
 fields!(closed struct UndoTotal { records, bytes });
+summand!(UndoTotal { records, bytes });
 fields!(closed enum Verdict {
     1 => Unjudged,
     2 => NeededBy(number),
@@ -101,16 +102,6 @@ impl Ord for Verdict {
 impl PartialOrd for Verdict {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
-    }
-}
-
-impl Summand for UndoTotal {
-    fn plus(self, other: Self) -> Self {
-        Self { records: self.records.plus(other.records), bytes: self.bytes.plus(other.bytes) }
-    }
-
-    fn minus(self, other: Self) -> Self {
-        Self { records: self.records.minus(other.records), bytes: self.bytes.minus(other.bytes) }
     }
 }
 

@@ -20,6 +20,22 @@ impl Summand for u64 {
     }
 }
 
+/// Implements [`Summand`] for a struct, field by field.
+macro_rules! summand {
+    ($name:ty { $($field:ident),* }) => {
+        impl $crate::store::by_slot::Summand for $name {
+            fn plus(self, other: Self) -> Self {
+                Self { $($field: self.$field.plus(other.$field)),* }
+            }
+
+            fn minus(self, other: Self) -> Self {
+                Self { $($field: self.$field.minus(other.$field)),* }
+            }
+        }
+    };
+}
+pub(crate) use summand;
+
 /// One sum for each key. Zeros are not stored.
 #[derive(Clone, Default)]
 pub(crate) struct SlotSums<K, V> {
