@@ -5,6 +5,7 @@ use super::by_slot::Partition;
 use super::record::StateRecord;
 use super::summary::Summary;
 use super::tree::{Tree, Walk};
+use std::ops::Deref;
 
 #[derive(Clone)]
 pub struct StateTable<R: StateRecord> {
@@ -18,36 +19,17 @@ impl<R: StateRecord> Default for StateTable<R> {
     }
 }
 
+/// Reads go straight to the tree. Writes cannot, because they must update the summary.
+impl<R: StateRecord> Deref for StateTable<R> {
+    type Target = Tree<R::Key, R>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.tree
+    }
+}
+
 impl<R: StateRecord> StateTable<R> {
-    pub fn len(&self) -> usize {
-        self.tree.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    pub fn get(&self, key: &R::Key) -> Option<&R> {
-        self.tree.get(key)
-    }
-
-    pub(crate) fn first(&self) -> Option<(&R::Key, &R)> {
-        self.tree.first()
-    }
-
-    pub(crate) fn first_from(&self, key: &R::Key) -> Option<(&R::Key, &R)> {
-        self.tree.first_from(key)
-    }
-
-    pub fn iter(&self) -> Walk<'_, R::Key, R> {
-        self.tree.iter()
-    }
-
-    pub fn iter_from(&self, key: &R::Key) -> Walk<'_, R::Key, R> {
-        self.tree.iter_from(key)
-    }
-
-    /// Like [`Self::iter_from`]. `None` starts at the first record.
+    /// Like [`Tree::iter_from`]. `None` starts at the first record.
     pub(crate) fn iter_starting(&self, key: Option<&R::Key>) -> Walk<'_, R::Key, R> {
         key.map_or_else(|| self.iter(), |key| self.iter_from(key))
     }

@@ -22,11 +22,11 @@ macro_rules! ordered_map {
         }
 
         pub fn iter(&self) -> SlotWalk<'_, $partition, Walk<'_, $key, $value>> {
-            self.walk(Slot::default(), <$partition>::iter, <$partition>::iter)
+            self.walk(Slot::default(), |partition| partition.iter(), |partition| partition.iter())
         }
 
         pub fn iter_from(&self, key: &$key) -> SlotWalk<'_, $partition, Walk<'_, $key, $value>> {
-            self.walk(key.slot(), |partition| partition.iter_from(key), <$partition>::iter)
+            self.walk(key.slot(), |partition| partition.iter_from(key), |partition| partition.iter())
         }
 
         /// Like [`Self::iter_from`]. `None` starts at the first record.
@@ -35,7 +35,7 @@ macro_rules! ordered_map {
         }
 
         pub fn iter_in(&self, slots: &SlotSet) -> impl Iterator<Item = (&$key, &$value)> {
-            slots.iter().filter_map(|slot| self.partition(*slot)).flat_map(<$partition>::iter)
+            slots.iter().filter_map(|slot| self.partition(*slot)).flat_map(|partition| partition.iter())
         }
 
         pub fn insert(&mut self, key: $key, value: $value) -> Option<$value> {
