@@ -36,7 +36,7 @@ pub(super) fn lock(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, lo
     }
     let change = state.locks.lock_change(inode, ctx.session, lock.owner, (lock.held.range, Some(lock.held)));
     check_limits(state, ctx, inode, change.growth())?;
-    state.locks.change(inode, ctx.session, lock.owner, &change);
+    state.locks.change(&change);
     Ok(Answer::Attr(attr))
 }
 
@@ -52,7 +52,7 @@ pub(super) fn unlock(
     data::check_file(state, inode)?;
     let change = state.locks.lock_change(inode, ctx.session, owner, (range, None));
     check_limits(state, ctx, inode, change.growth())?;
-    state.locks.change(inode, ctx.session, owner, &change);
+    state.locks.change(&change);
     Ok(Answer::Done)
 }
 
@@ -65,7 +65,7 @@ fn check_limits(state: &State, ctx: &ApplyContext<'_>, inode: InodeId, growth: u
         || state.holder_of(ctx.session).iter().map(|session| state.locks.table.count(*session)).sum();
     let fits = state.locks.table.count(ctx.session) + growth <= SESSION_LOCKS_MAX
         && state.has_share(ctx.session, of_file().count(), limit!(SHARED_FILE_LOCKS_MAX, 90), of_file())
-        && share::admits(state.locks.table.table().len(), GROUP_LOCKS_MAX, of_holder);
+        && share::admits(state.locks.table.len(), GROUP_LOCKS_MAX, of_holder);
     if !fits {
         probe!("too many locks");
         return Err(Refusal::TooManyLocks);

@@ -34,6 +34,10 @@ impl ExtentTable {
         self.walk(key.inode.slot(), |extents| extents.iter_from(key), SlotExtents::iter)
     }
 
+    pub(crate) fn iter_starting(&self, key: Option<&ExtentKey>) -> Extents<'_> {
+        key.map_or_else(|| self.iter(), |key| self.iter_from(key))
+    }
+
     pub(crate) fn length_between(&self, inode: InodeId, first: u64, last: u64) -> u64 {
         self.partition(inode.slot()).map_or(0, |extents| extents.sums_between(inode, first, last).1)
     }

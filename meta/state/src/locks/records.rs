@@ -8,9 +8,10 @@ use crate::store::tree::Tree;
 use crate::{Locks, fields};
 use mooseng_core::id::{InodeId, SessionId, Slot};
 use mooseng_core::namespace::{FileLock, HeldRange, LockKind, LockOwner, LockRange, set_range};
+use std::ops::Deref;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct LockKey {
+pub struct LockKey {
     pub(crate) inode: InodeId,
     pub(crate) session: SessionId,
     pub(crate) owner: LockOwner,
@@ -18,7 +19,7 @@ pub(crate) struct LockKey {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct LockRecord {
+pub struct LockRecord {
     last: u64,
     exclusive: bool,
     pid: u32,
@@ -47,11 +48,15 @@ pub struct LockTable {
     totals: Tree<SessionId, u32>,
 }
 
-impl LockTable {
-    pub(crate) fn table(&self) -> &BySlot<StateTable<LockRecord>> {
+impl Deref for LockTable {
+    type Target = BySlot<StateTable<LockRecord>>;
+
+    fn deref(&self) -> &Self::Target {
         &self.table
     }
+}
 
+impl LockTable {
     /// The locks of a file, each with its session.
     pub fn of_file(&self, inode: InodeId) -> impl Iterator<Item = (SessionId, FileLock)> + '_ {
         let walk = self.table.iter_from(&LockKey::first(inode));
@@ -86,16 +91,15 @@ impl LockTable {
         self.totals.get(&session).map_or(0, |count| *count as usize)
     }
 
-    /// Inserts a lock. Returns false if the key already existed.
-    pub(crate) fn insert(&mut self, key: LockKey, lock: LockRecord) -> bool {
-        if self.table.insert(key, lock).is_some() {
-            return false;
+    pub(crate) fn insert(&mut self, key: LockKey, lock: LockRecord) -> Option<LockRecord> {
+        let before = self.table.insert(key, lock);
+        if before.is_none() {
+            let count = self.counts.get(&(key.session, key.inode)).map_or(1, |count| count + 1);
+            self.counts.insert((key.session, key.inode), count);
+            let total = self.totals.get(&key.session).map_or(1, |count| count + 1);
+            self.totals.insert(key.session, total);
         }
-        let count = self.counts.get(&(key.session, key.inode)).map_or(1, |count| count + 1);
-        self.counts.insert((key.session, key.inode), count);
-        let total = self.totals.get(&key.session).map_or(1, |count| count + 1);
-        self.totals.insert(key.session, total);
-        true
+        before
     }
 
     pub(crate) fn remove(&mut self, key: &LockKey) {
@@ -110,36 +114,6 @@ impl LockTable {
         match self.totals.get(&key.session).copied() {
             Some(count) if count > 1 => drop(self.totals.insert(key.session, count - 1)),
             _ => drop(self.totals.remove(&key.session)),
-        }
-    }
-
-    /// Replaces an owner's ranges as `change` describes.
-    fn replace(&mut self, inode: InodeId, session: SessionId, owner: LockOwner, change: &HeldRangeChange) {
-        let key = |held: &HeldRange| LockKey { inode, session, owner, first: held.range.first() };
-        for held in &change.before {
-            self.remove(&key(held));
-        }
-        for held in &change.after {
-            let lock = LockRecord { last: held.range.last(), exclusive: held.exclusive, pid: held.pid };
-            let is_new = self.insert(key(held), lock);
-            assert!(is_new, "ranges of one owner do not overlap");
-        }
-    }
-
-    fn remove_of_file(&mut self, inode: InodeId) {
-        let walk = self.table.iter_from(&LockKey::first(inode));
-        let keys: Vec<LockKey> = walk.map(|(key, _)| *key).take_while(|key| key.inode == inode).collect();
-        keys.iter().for_each(|key| self.remove(key));
-    }
-
-    fn remove_of_session(&mut self, session: SessionId) {
-        // `first_file` starts at the lowest inode id, so it misses no file.
-        while let Some(inode) = self.first_file(session) {
-            let walk = self.table.iter_from(&LockKey { inode, session, owner: FIRST_OWNER, first: 0 });
-            let of_both = |key: &LockKey| (key.inode, key.session) == (inode, session);
-            let keys: Vec<LockKey> = walk.map(|(key, _)| *key).take_while(of_both).collect();
-            assert!(!keys.is_empty(), "a counted file has locks");
-            keys.iter().for_each(|key| self.remove(key));
         }
     }
 
@@ -192,6 +166,9 @@ fn file_lock(key: &LockKey, lock: &LockRecord) -> FileLock {
 
 /// An owner's locks in and next to a range, before and after a change.
 pub(crate) struct HeldRangeChange {
+    inode: InodeId,
+    session: SessionId,
+    owner: LockOwner,
     before: Vec<HeldRange>,
     after: Vec<HeldRange>,
 }
@@ -237,32 +214,45 @@ impl Locks {
         let held = self.table.of_owner(inode, session, owner);
         let before: Vec<HeldRange> = held.filter(|held| held.range.touches(range)).collect();
         let after = set_range(&before, range, to);
-        HeldRangeChange { before, after }
+        HeldRangeChange { inode, session, owner, before, after }
     }
 
-    pub(crate) fn change(
-        &mut self,
-        inode: InodeId,
-        session: SessionId,
-        owner: LockOwner,
-        change: &HeldRangeChange,
-    ) {
-        self.table.replace(inode, session, owner, change);
+    /// Replaces an owner's ranges as `change` describes.
+    pub(crate) fn change(&mut self, change: &HeldRangeChange) {
+        let HeldRangeChange { inode, session, owner, .. } = *change;
+        let key = |held: &HeldRange| LockKey { inode, session, owner, first: held.range.first() };
+        for held in &change.before {
+            self.table.remove(&key(held));
+        }
+        for held in &change.after {
+            let lock = LockRecord { last: held.range.last(), exclusive: held.exclusive, pid: held.pid };
+            let before = self.table.insert(key(held), lock);
+            assert!(before.is_none(), "ranges of one owner do not overlap");
+        }
     }
 
     /// Releases everything that a session has locked.
     pub(crate) fn release(&mut self, session: SessionId) {
-        self.table.remove_of_session(session);
+        // `first_file` starts at the lowest inode id, so it misses no file.
+        while let Some(inode) = self.table.first_file(session) {
+            let walk = self.table.iter_from(&LockKey { inode, session, owner: FIRST_OWNER, first: 0 });
+            let of_both = |key: &LockKey| (key.inode, key.session) == (inode, session);
+            let keys: Vec<LockKey> = walk.map(|(key, _)| *key).take_while(of_both).collect();
+            assert!(!keys.is_empty(), "a counted file has locks");
+            keys.iter().for_each(|key| self.table.remove(key));
+        }
     }
 
     /// Releases every lock of a file.
     pub(crate) fn forget(&mut self, inode: InodeId) {
-        self.table.remove_of_file(inode);
+        let walk = self.table.iter_from(&LockKey::first(inode));
+        let keys: Vec<LockKey> = walk.map(|(key, _)| *key).take_while(|key| key.inode == inode).collect();
+        keys.iter().for_each(|key| self.table.remove(key));
     }
 
     /// Every lock: the inode, the session, the lock.
     pub fn all(&self) -> impl Iterator<Item = (InodeId, SessionId, FileLock)> + '_ {
-        self.table.table.iter().map(|(key, lock)| (key.inode, key.session, file_lock(key, lock)))
+        self.table.iter().map(|(key, lock)| (key.inode, key.session, file_lock(key, lock)))
     }
 
     pub(crate) fn remove(&mut self, key: &LockKey) {

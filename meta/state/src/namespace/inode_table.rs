@@ -3,11 +3,10 @@
 use crate::store::by_slot::{BySlot, Partitioned, SlotSums, Summand};
 use crate::store::tracked::{OldValues, Tracked};
 use crate::store::tree::Tree;
-use crate::{Inode, Keyed, StateTable, Table};
+use crate::{Inode, Keyed, StateTable};
 use mooseng_core::id::{InodeId, Slot};
 use mooseng_core::owner::{Owner, OwnerUse};
 use mooseng_core::plant;
-use std::borrow::Borrow;
 use std::ops::Deref;
 
 pub(crate) type OwnerSums = SlotSums<Owner, OwnerUse>;
@@ -143,25 +142,6 @@ impl Deref for InodeTable {
 
     fn deref(&self) -> &Self::Target {
         &self.table
-    }
-}
-
-impl Table for InodeTable {
-    type Record = Inode;
-
-    fn hash(&self) -> u128 {
-        self.table.sum()
-    }
-
-    fn records(
-        &self,
-        key: Option<InodeId>,
-    ) -> impl Iterator<Item = (impl Borrow<InodeId>, impl Borrow<Inode>)> {
-        self.table.iter_starting(key.as_ref())
-    }
-
-    fn restore(&mut self, key: InodeId, record: Inode) -> bool {
-        self.insert(key, record).is_none()
     }
 }
 

@@ -32,7 +32,7 @@ impl State {
 
     /// The sessions that have locks or pending slices in the slots, or that other regions know.
     pub fn sessions_in(&self, slots: &SlotSet) -> BTreeSet<SessionId> {
-        let locking = self.locks.table().table().iter_in(slots).map(|(key, _)| key.session);
+        let locking = self.locks.table().iter_in(slots).map(|(key, _)| key.session);
         let locking =
             locking.filter(|session| !volumes::is_foreign(*session)).chain(self.volume_sessions(slots));
         locking.chain(self.data.pending_table().iter_in(slots).map(|(_, pending)| pending.session)).collect()

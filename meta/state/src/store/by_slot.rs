@@ -55,6 +55,10 @@ impl<T: Partition> BySlot<T> {
         self.summary
     }
 
+    pub fn sum(&self) -> u128 {
+        self.summary.hash
+    }
+
     pub fn summary_of(&self, slot: Slot) -> Summary {
         self.partition(slot).map(T::summary).unwrap_or_default()
     }

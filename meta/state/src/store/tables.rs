@@ -4,7 +4,8 @@ use super::by_slot::{BySlot, SlotKey};
 use super::summary::Summary;
 use super::tracked::Tracked;
 use crate::data::extent_table::ExtentTable;
-use crate::{ExtentKey, ExtentRecord, LockRecord, LockTable, SmallTable, State, StateRecord, StateTable};
+use crate::namespace::inode_table::InodeTable;
+use crate::{ExtentRecord, Inode, LockRecord, LockTable, SmallTable, State, StateRecord, StateTable};
 use std::borrow::Borrow;
 
 pub(crate) type KeyOf<T> = <<T as Table>::Record as StateRecord>::Key;
@@ -38,66 +39,34 @@ pub(crate) trait TableVisitor {
     fn visit<S: 'static, T: Table>(&mut self, subject: fn(&State) -> &S, table: fn(&S) -> &T);
 }
 
-/// Implements [`Table`] for a map of records `R`, whose keys may need a further bound.
+/// Implements [`Table`] for a map of records. A generic one names the bound of its records `R`.
 macro_rules! map_table {
-    ($table:ty $(, $bound:ident)?) => {
-        impl<R: StateRecord<Key: $($bound +)? Send + Sync> + 'static> Table for $table {
-            type Record = R;
+    ($table:ty => $record:ty $(where R: $bound:path)?) => {
+        impl$(<R: $bound + 'static>)? Table for $table {
+            type Record = $record;
 
             fn hash(&self) -> u128 {
                 self.sum()
             }
 
-            fn records(&self, key: Option<R::Key>) -> impl Iterator<Item = (impl Borrow<R::Key>, impl Borrow<R>)> {
+            fn records(
+                &self,
+                key: Option<KeyOf<Self>>,
+            ) -> impl Iterator<Item = (impl Borrow<KeyOf<Self>>, impl Borrow<$record>)> {
                 self.iter_starting(key.as_ref())
             }
 
-            fn restore(&mut self, key: R::Key, record: R) -> bool {
+            fn restore(&mut self, key: KeyOf<Self>, record: $record) -> bool {
                 self.insert(key, record).is_none()
             }
         }
     };
 }
 
-map_table!(SmallTable<R>);
-map_table!(StateTable<R>);
-map_table!(Tracked<R>, SlotKey);
-map_table!(BySlot<StateTable<R>>, SlotKey);
-
-impl Table for ExtentTable {
-    type Record = ExtentRecord;
-
-    fn hash(&self) -> u128 {
-        self.summary().hash
-    }
-
-    fn records(
-        &self,
-        key: Option<ExtentKey>,
-    ) -> impl Iterator<Item = (impl Borrow<ExtentKey>, impl Borrow<ExtentRecord>)> {
-        key.map_or_else(|| self.iter(), |key| self.iter_from(&key))
-    }
-
-    fn restore(&mut self, key: ExtentKey, record: ExtentRecord) -> bool {
-        self.insert(key, record).is_none()
-    }
-}
-
-impl Table for LockTable {
-    type Record = LockRecord;
-
-    fn hash(&self) -> u128 {
-        self.table().sum()
-    }
-
-    fn records(
-        &self,
-        key: Option<KeyOf<Self>>,
-    ) -> impl Iterator<Item = (impl Borrow<KeyOf<Self>>, impl Borrow<LockRecord>)> {
-        self.table().iter_starting(key.as_ref())
-    }
-
-    fn restore(&mut self, key: KeyOf<Self>, record: LockRecord) -> bool {
-        self.insert(key, record)
-    }
-}
+map_table!(SmallTable<R> => R where R: StateRecord<Key: Send + Sync>);
+map_table!(StateTable<R> => R where R: StateRecord<Key: Send + Sync>);
+map_table!(Tracked<R> => R where R: StateRecord<Key: SlotKey + Send + Sync>);
+map_table!(BySlot<StateTable<R>> => R where R: StateRecord<Key: SlotKey + Send + Sync>);
+map_table!(InodeTable => Inode);
+map_table!(ExtentTable => ExtentRecord);
+map_table!(LockTable => LockRecord);

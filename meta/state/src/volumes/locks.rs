@@ -105,12 +105,12 @@ impl Volume<'_> {
         let others = Vec::from_iter(others);
         for (other, lock) in others {
             let change = self.state.locks.lock_change(inode, other, lock.owner, (lock.held.range, None));
-            self.state.locks.change(inode, other, lock.owner, &change);
+            self.state.locks.change(&change);
         }
         if region != self.region || self.track_session(session) {
             let change =
                 self.state.locks.lock_change(inode, session, owner, (range, lock.map(|lock| lock.held)));
-            self.state.locks.change(inode, session, owner, &change);
+            self.state.locks.change(&change);
         }
         Ok(())
     }
@@ -129,7 +129,7 @@ impl Volume<'_> {
 
     fn lock_keys(&self) -> Vec<LockKey> {
         let slots = SlotSet::from([self.id.slot()]);
-        self.state.locks.table().table().iter_in(&slots).map(|(key, _)| *key).collect()
+        self.state.locks.table().iter_in(&slots).map(|(key, _)| *key).collect()
     }
 
     /// The sessions of a region that hold locks, by their ids there.
@@ -146,7 +146,7 @@ impl Volume<'_> {
 
     /// A removed file is regional, so no other region would ever unlock it.
     pub(super) fn release_foreign_locks(&mut self, file: InodeId) {
-        let keys = self.state.locks.table().table().iter_from(&LockKey::first(file)).map(|(key, _)| *key);
+        let keys = self.state.locks.table().iter_from(&LockKey::first(file)).map(|(key, _)| *key);
         let keys = Vec::from_iter(keys.take_while(|key| key.inode == file));
         keys.iter().filter(|key| is_foreign(key.session)).for_each(|key| self.state.locks.remove(key));
     }

@@ -77,10 +77,6 @@ impl<R: StateRecord<Key: SlotKey>> BySlot<StateTable<R>> {
     pub(crate) fn weight_of(&self, slot: Slot) -> u64 {
         self.partition(slot).map_or(0, |partition| partition.summary().weight)
     }
-
-    pub fn sum(&self) -> u128 {
-        self.summary.hash
-    }
 }
 
 impl<K: Ord + Clone, V: Clone> Partition for Tree<K, V> {
