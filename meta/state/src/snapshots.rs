@@ -25,12 +25,12 @@ subject! {
             records: StateTable<catalog::SnapshotRecord> => pub(crate) records,
             /// One record, once a snapshot was attempted.
             catalog_numbers: SmallTable<catalog::SnapshotNumbers>,
-            schedules: SmallTable<crate::snapshots::ScheduleRecord> => pub(crate) schedules,
+            schedules: SmallTable<crate::snapshots::ScheduleRecord> => pub(crate) schedule_table,
             ended_requests: SmallTable<catalog::EndedRequest>,
         }
         indexes {
-            snapshots_by_root: catalog::SnapshotsByRoot,
-            snapshots_by_name: catalog::SnapshotsByName,
+            by_root: catalog::SnapshotsByRoot,
+            by_name: catalog::SnapshotsByName,
         }
     }
 }

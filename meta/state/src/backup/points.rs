@@ -120,7 +120,7 @@ impl State {
             Table::hash(self.data.aliases()),
             Table::hash(self.quotas.records()),
             Table::hash(self.snapshots.records()),
-            Table::hash(self.snapshots.schedules()),
+            Table::hash(self.snapshots.schedule_table()),
             Table::hash(self.classes.records()),
             Table::hash(self.keys.key_versions()),
             Table::hash(self.settings.records()),

@@ -2,7 +2,7 @@
 
 use crate::store::field::keyed_records;
 use crate::store::tree::Tree;
-use crate::{Layout, SmallTable, Snapshots, StateTable, fields};
+use crate::{Layout, Snapshots, fields};
 use bytes::Bytes;
 use mooseng_core::history::{Snapshot, SnapshotNumber};
 use mooseng_core::id::{GroupId, InodeId, VolumeId};
@@ -91,29 +91,26 @@ pub enum Obstacle {
 }
 
 /// A copy of the catalog. It is made in constant time, and keeps no other table alive.
-#[derive(Clone, Default)]
-pub struct Catalog {
-    records: StateTable<SnapshotRecord>,
-    by_root: SnapshotsByRoot,
-    by_name: SnapshotsByName,
-    pub(super) schedules: SmallTable<super::ScheduleRecord>,
-    ended: SmallTable<EndedRequest>,
-    numbers: SnapshotNumbers,
-}
+pub type Catalog = Snapshots;
 
-impl Catalog {
+impl Snapshots {
+    /// Empty, unless this is the root group.
+    pub fn catalog(&self) -> Catalog {
+        self.clone()
+    }
+
     pub fn count(&self) -> usize {
         self.records.len()
     }
 
     /// A number up to this one that has no snapshot will never get one.
     pub fn decided(&self) -> SnapshotNumber {
-        self.numbers.decided
+        self.catalog_numbers().decided
     }
 
     /// The highest number that an attempt has taken.
     pub fn last(&self) -> SnapshotNumber {
-        self.numbers.last
+        self.catalog_numbers().last
     }
 
     /// Changes with the snapshots and with [`Self::decided`].
@@ -165,8 +162,10 @@ impl Catalog {
     }
 
     pub fn obstacle(&self, request: &SnapshotRequest) -> Option<Obstacle> {
-        let is_ended =
-            self.ended.iter().any(|(_, ended)| ended.nonce == request.nonce && ended.name == request.name);
+        let is_ended = self
+            .ended_requests
+            .iter()
+            .any(|(_, ended)| ended.nonce == request.nonce && ended.name == request.name);
         if plant!("late-request-retakes-snapshot", is_ended, false) {
             return Some(Obstacle::Removed);
         }
@@ -181,20 +180,6 @@ impl Catalog {
         };
         limit.filter(|_| !self.replaces_another(request))
     }
-}
-
-impl Snapshots {
-    /// Empty, unless this is the root group.
-    pub fn catalog(&self) -> Catalog {
-        Catalog {
-            records: self.records.clone(),
-            by_root: self.snapshots_by_root.clone(),
-            by_name: self.snapshots_by_name.clone(),
-            schedules: self.schedules.clone(),
-            ended: self.ended_requests.clone(),
-            numbers: self.catalog_numbers(),
-        }
-    }
 
     pub(super) fn catalog_numbers(&self) -> SnapshotNumbers {
         self.catalog_numbers.get(&()).copied().unwrap_or_default()
@@ -206,15 +191,15 @@ impl Snapshots {
     }
 
     fn index(&mut self, number: SnapshotNumber, request: &SnapshotRequest) {
-        self.snapshots_by_root.insert((request.root, Reverse(number)), ());
-        self.snapshots_by_name.insert((request.root, request.name.clone()), number);
+        self.by_root.insert((request.root, Reverse(number)), ());
+        self.by_name.insert((request.root, request.name.clone()), number);
     }
 
     pub(crate) fn remove(&mut self, number: SnapshotNumber) {
         let Some(SnapshotRecord { request, .. }) = self.records.remove(&number) else { return };
-        let indexed = self.snapshots_by_root.remove(&(request.root, Reverse(number)));
+        let indexed = self.by_root.remove(&(request.root, Reverse(number)));
         assert!(indexed.is_some(), "snapshot {number:?} is not listed under its root");
-        self.snapshots_by_name.remove(&(request.root, request.name));
+        self.by_name.remove(&(request.root, request.name));
     }
 
     /// An operator's removal.
@@ -242,22 +227,21 @@ impl Snapshots {
     }
 
     pub(crate) fn rebuild_indexes(&mut self) {
-        self.snapshots_by_root = Tree::default();
-        self.snapshots_by_name = Tree::default();
+        self.by_root = Tree::default();
+        self.by_name = Tree::default();
         for (number, record) in self.records.clone().iter() {
             self.index(*number, &record.request);
         }
     }
 
     pub(crate) fn check_catalog(&self, layout: &Layout) -> Result<(), String> {
-        let catalog = self.catalog();
-        if catalog.count() > 0 && layout.group() != GroupId::ROOT {
+        if self.count() > 0 && layout.group() != GroupId::ROOT {
             return Err("a group other than the root has a catalog".into());
         }
-        if catalog.decided() > catalog.last() || catalog.after(catalog.last()).next().is_some() {
+        if self.decided() > self.last() || self.after(self.last()).next().is_some() {
             return Err("the catalog has a number that no attempt has taken".into());
         }
-        if [catalog.by_root.len(), catalog.by_name.len()] != [catalog.count(); 2] {
+        if [self.by_root.len(), self.by_name.len()] != [self.count(); 2] {
             return Err("the indexes of the catalog do not match its snapshots".into());
         }
         Ok(())

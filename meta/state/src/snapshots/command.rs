@@ -54,8 +54,7 @@ impl Snapshots {
         if number <= numbers.decided || number > numbers.last || self.records.get(&number).is_some() {
             return Err(Refusal::Conflict);
         }
-        let obstacle = self.catalog().obstacle(&record.request);
-        match obstacle {
+        match self.obstacle(&record.request) {
             Some(Obstacle::Taken(_) | Obstacle::Removed | Obstacle::NameTaken) => {
                 return Err(Refusal::Exists);
             }

@@ -1,6 +1,6 @@
 //! The schedules in the catalog. Only the entry that commits a scheduled snapshot prunes the older ones.
 
-use super::{Catalog, SnapshotRecord, SnapshotRequest};
+use super::{SnapshotRecord, SnapshotRequest};
 use crate::store::field::keyed_records;
 use crate::{Snapshots, fields};
 use bytes::Bytes;
@@ -28,7 +28,7 @@ pub struct ScheduleRecord {
 fields!(struct ScheduleRecord { schedule, path, due });
 keyed_records! { 229 => ScheduleRecord: InodeId, }
 
-impl Catalog {
+impl Snapshots {
     pub fn schedules(&self) -> impl Iterator<Item = (InodeId, &ScheduleRecord)> {
         self.schedules.iter().map(|(root, record)| (*root, record))
     }
@@ -72,9 +72,7 @@ impl Catalog {
         let snapshots = self.all().map(|snapshot| snapshot.root);
         snapshots.chain(self.schedules().map(|(root, _)| root)).any(|root| root.volume() == Some(volume))
     }
-}
 
-impl Snapshots {
     pub(super) fn set_schedule(
         &mut self,
         root: InodeId,
@@ -88,7 +86,7 @@ impl Snapshots {
             return Err(Refusal::NoSpace);
         }
         self.schedules.insert(root, record.clone());
-        if !self.catalog().is_due(root, record.due) {
+        if !self.is_due(root, record.due) {
             self.expect_next_after(root, record.due);
         }
         Ok(())
@@ -96,7 +94,7 @@ impl Snapshots {
 
     /// Has the schedule ended, or got its snapshot, while this one was taken?
     pub(super) fn is_needless(&self, record: &SnapshotRecord) -> bool {
-        record.request.is_scheduled && !self.catalog().is_due(record.request.root, record.time)
+        record.request.is_scheduled && !self.is_due(record.request.root, record.time)
     }
 
     /// Follows the commit of a snapshot.
@@ -105,7 +103,7 @@ impl Snapshots {
         if new.request.is_scheduled
             && let Some(record) = self.schedules.get(&root)
         {
-            let snapshots = Vec::from_iter(self.catalog().of_root(root));
+            let snapshots = Vec::from_iter(self.of_root(root));
             for number in record.schedule.surplus(&snapshots) {
                 probe!("a schedule removes a snapshot");
                 self.remove(number);
