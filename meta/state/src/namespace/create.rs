@@ -6,60 +6,8 @@ use crate::{EntryLookup, Inode, InodeWithAcl, Keyed, Orphan, State, hierarchy, v
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::rules::{effects, permission};
-use mooseng_core::namespace::{Acl, AclKind, Answer, FileKind, Name, Outcome, Refusal, Target};
+use mooseng_core::namespace::{Acl, AclKind, Answer, Name, Outcome, Refusal};
 use mooseng_core::{plant, probe};
-
-/// Mode, the bits that the umask removed from it, owner, group.
-type Owner = (u16, u16, u32, u32);
-
-pub(crate) fn directory<'a>(
-    state: &State,
-    ctx: &ApplyContext<'_>,
-    parent: InodeId,
-    name: &'a Name,
-    (mode, umasked, uid, gid): Owner,
-) -> Planned<'a> {
-    let inode = Inode::directory(parent, mode, uid, gid, ctx.time);
-    create(state, ctx, parent, name, inode, umasked)
-}
-
-pub(crate) fn file<'a>(
-    state: &State,
-    ctx: &ApplyContext<'_>,
-    parent: InodeId,
-    name: &'a Name,
-    (mode, umasked, uid, gid): Owner,
-) -> Planned<'a> {
-    let mode =
-        plant!("apply-reads-ambient-counter", mode, mode ^ (mooseng_core::plant::reached() % 2) as u16);
-    create(state, ctx, parent, name, Inode::file(mode, uid, gid, ctx.time), umasked)
-}
-
-pub(crate) fn symlink<'a>(
-    state: &State,
-    ctx: &ApplyContext<'_>,
-    parent: InodeId,
-    name: &'a Name,
-    target: &'a Target,
-    (uid, gid): (u32, u32),
-) -> Planned<'a> {
-    let (answer, change) = create(state, ctx, parent, name, Inode::symlink(target, uid, gid, ctx.time), 0)?;
-    let created = change.created.map(|created| NewInode { target: Some(target), ..created });
-    Ok((answer, TreeChange { created, ..change }))
-}
-
-/// mknod. Refuses directories and symbolic links.
-pub(crate) fn node<'a>(
-    state: &State,
-    ctx: &ApplyContext<'_>,
-    parent: InodeId,
-    name: &'a Name,
-    (kind, rdev): (FileKind, u32),
-    (mode, umasked, uid, gid): Owner,
-) -> Planned<'a> {
-    let file = Inode::file(mode, uid, gid, ctx.time);
-    create(state, ctx, parent, name, Inode::node(kind, rdev, file).ok_or(Refusal::Invalid)?, umasked)
-}
 
 /// Creates an orphan. The quotas of `parent` limit it like a removed file.
 pub(crate) fn unnamed(
@@ -117,7 +65,7 @@ fn inherit(
 /// Refusals, in Linux's order: parent missing, parent not a directory, no search permission, name exists, no
 /// write permission, owner or group not the caller's, parent at its link limit, no free entry key, inode ids
 /// exhausted, quota exceeded.
-fn create<'a>(
+pub(super) fn create<'a>(
     state: &State,
     ctx: &ApplyContext<'_>,
     parent: InodeId,

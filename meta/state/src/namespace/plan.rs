@@ -1,6 +1,7 @@
 //! Plans the operations that change names. Their rules only read the state, and return what [`State::commit`] must do.
 
-use super::{create, link, rename, unlink};
+use super::create::create;
+use super::{link, rename, unlink};
 use crate::apply::ApplyContext;
 use crate::{EntryKey, Inode, Keyed, State};
 use mooseng_core::id::InodeId;
@@ -89,16 +90,26 @@ fn check_expected(state: &State, op: &Op) -> Result<(), Refusal> {
 fn run_rule<'a>(state: &State, ctx: &ApplyContext<'_>, op: &'a Op) -> Planned<'a> {
     match op {
         Op::Mkdir { parent, name, mode, umasked, uid, gid } => {
-            create::directory(state, ctx, *parent, name, (*mode, *umasked, *uid, *gid))
+            let directory = Inode::directory(*parent, *mode, *uid, *gid, ctx.time);
+            create(state, ctx, *parent, name, directory, *umasked)
         }
         Op::Create { parent, name, mode, umasked, uid, gid } => {
-            create::file(state, ctx, *parent, name, (*mode, *umasked, *uid, *gid))
+            let mode = plant!(
+                "apply-reads-ambient-counter",
+                *mode,
+                *mode ^ (mooseng_core::plant::reached() % 2) as u16
+            );
+            create(state, ctx, *parent, name, Inode::file(mode, *uid, *gid, ctx.time), *umasked)
         }
         Op::Symlink { parent, name, target, uid, gid } => {
-            create::symlink(state, ctx, *parent, name, target, (*uid, *gid))
+            let (answer, change) =
+                create(state, ctx, *parent, name, Inode::symlink(target, *uid, *gid, ctx.time), 0)?;
+            let created = change.created.map(|created| NewInode { target: Some(target), ..created });
+            Ok((answer, TreeChange { created, ..change }))
         }
         Op::Mknod { parent, name, kind, mode, umasked, rdev, uid, gid } => {
-            create::node(state, ctx, *parent, name, (*kind, *rdev), (*mode, *umasked, *uid, *gid))
+            let node = Inode::node(*kind, *rdev, Inode::file(*mode, *uid, *gid, ctx.time));
+            create(state, ctx, *parent, name, node.ok_or(Refusal::Invalid)?, *umasked)
         }
         Op::Unlink { parent, name, .. } => unlink::file(state, ctx, *parent, name),
         Op::Rmdir { parent, name } => unlink::directory(state, ctx, *parent, name),
