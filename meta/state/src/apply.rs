@@ -12,6 +12,7 @@ mod tests;
 use crate::chunk_servers::set_mode;
 use crate::namespace::{attr, create, flags, plan, set_xattr, unlink};
 use crate::quota::set_quota;
+use crate::sessions::SessionRequest;
 use crate::transaction::footprint::Paths;
 use crate::{data, delegations, groups, hierarchy, locks, trash, volumes};
 
@@ -45,7 +46,11 @@ pub(crate) enum DataMode {
     Forwarded,
 }
 
-impl ApplyContext<'_> {
+impl<'a> ApplyContext<'a> {
+    pub(crate) fn new(time: WallTime, region: u8, session: SessionId, caller: &'a Caller) -> Self {
+        Self { time, region, session, caller, new_inode: None, paths: None, data: DataMode::Direct }
+    }
+
     /// Is `above`, a child of one parent of a rename, the other parent `below` or one of its ancestors?
     pub(crate) fn is_ancestor(&self, above: InodeId, below: InodeId) -> Result<bool, Refusal> {
         self.paths.ok_or(Refusal::Stale)?.is_ancestor(above, below)
@@ -68,14 +73,14 @@ pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Com
     state.current.changes = None;
     state.current.batch = None;
     state.begin_saving();
-    let applied = dispatch(state, (index, term), command);
+    let applied = dispatch(state, term, command);
     state.quotas.update_grace_periods(hierarchy!(state), command.time);
     state.quotas.propagate(hierarchy!(state));
     state.end_saving();
     applied
 }
 
-fn dispatch(state: &mut State, (index, term): (u64, u64), command: &Command) -> Applied {
+fn dispatch(state: &mut State, term: u64, command: &Command) -> Applied {
     let mut effects = Vec::new();
     let reply = match &command.kind {
         kind if kind.level() > state.level() => Reply::Refused(Refusal::Unsupported),
@@ -87,7 +92,7 @@ fn dispatch(state: &mut State, (index, term): (u64, u64), command: &Command) -> 
         CommandKind::Export(command) => crate::exports::apply(state, command),
         CommandKind::Backup(step) => state.apply_backup(command.time, step),
         CommandKind::RaiseLevel { level } => maintenance::raise_level(state, *level),
-        CommandKind::Groups(kind) => groups::apply(state, (index, command.time), kind, &mut effects),
+        CommandKind::Groups(kind) => groups::apply(state, command.time, kind, &mut effects),
         CommandKind::OpenSession { .. }
         | CommandKind::CloseSession { .. }
         | CommandKind::ExpireSessions { .. }
@@ -113,10 +118,15 @@ fn dispatch(state: &mut State, (index, term): (u64, u64), command: &Command) -> 
             Reply::Done
         }
         CommandKind::Revoke { sessions } => delegations::revoke(state, sessions),
+        CommandKind::Mutate { session, sequence, op, .. }
+            if request_has_to_wait(state, command.deleted_max, (*session, *sequence), op) =>
+        {
+            Reply::HasToWait
+        }
         CommandKind::Mutate { session, sequence, low_water, slot: _, op, caller, plan } => {
-            let request =
-                sessions::SessionRequest { session: *session, sequence: *sequence, low_water: *low_water };
-            mutate(state, (index, term), command, &request, (op, caller, plan.as_deref()))
+            let request = SessionRequest { session: *session, sequence: *sequence, low_water: *low_water };
+            let ctx = ApplyContext::new(command.time, command.region, *session, caller);
+            groups::mutate(state, term, &request, &ctx, op, plan.as_deref().unwrap_or(&Plan::default()))
         }
         CommandKind::Hosts(hosts) => Reply::Hosts(crate::hosts::execute(state, command.time, hosts)),
         CommandKind::AllotReplica { server, nonce } => allot_replica(state, *server, *nonce),
@@ -150,29 +160,6 @@ fn dispatch(state: &mut State, (index, term): (u64, u64), command: &Command) -> 
         }
     };
     Applied { reply, effects }
-}
-
-fn mutate(
-    state: &mut State,
-    (index, term): (u64, u64),
-    command: &Command,
-    request: &sessions::SessionRequest,
-    (op, caller, plan): (&Op, &Caller, Option<&Plan>),
-) -> Reply {
-    let (Command { time, region, deleted_max, .. }, session) = (command, request.session);
-    if request_has_to_wait(state, *deleted_max, (session, request.sequence), op) {
-        return Reply::HasToWait;
-    }
-    let ctx = ApplyContext {
-        time: *time,
-        region: *region,
-        session,
-        caller,
-        new_inode: None,
-        paths: None,
-        data: DataMode::Direct,
-    };
-    groups::mutate(state, (index, term), request, &ctx, (op, plan.unwrap_or(&Plan::default())))
 }
 
 /// Must this request wait until cuts are deleted or old data saved? A retry of an executed request never waits.

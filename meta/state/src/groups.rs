@@ -47,7 +47,7 @@ subject! {
 
 pub(super) fn apply(
     state: &mut State,
-    (index, time): (u64, WallTime),
+    time: WallTime,
     command: &GroupCommand,
     effects: &mut Vec<Effect>,
 ) -> Reply {
@@ -94,7 +94,7 @@ pub(super) fn apply(
         GroupCommand::Snapshots(command) => {
             return state.apply_snapshots(command).map_or_else(Reply::Refused, |()| Reply::Done);
         }
-        GroupCommand::Prepare(prepare) => return prepare::prepare(state, index, prepare),
+        GroupCommand::Prepare(prepare) => return prepare::prepare(state, prepare),
         GroupCommand::Close => return state.close().map_or_else(Reply::Refused, |()| Reply::Done),
         GroupCommand::Slots(SlotCommand::Stage { .. }) if state.layout.is_closed() => {
             return Reply::Refused(Refusal::Conflict);
@@ -123,26 +123,22 @@ pub(super) fn apply(
 /// Executes a client's change, and so decides its transaction, if it has one.
 pub(super) fn mutate(
     state: &mut State,
-    (index, term): (u64, u64),
+    term: u64,
     request: &SessionRequest,
     ctx: &ApplyContext<'_>,
-    (op, plan): (&Op, &Plan),
+    op: &Op,
+    plan: &Plan,
 ) -> Reply {
     if let Some(reply) = wrong_group(state, op) {
         return reply;
     }
     if let Some(refusal) = volumes::border_refusal(op) {
-        return sessions::execute_once(state, index, request, |_| Err(refusal));
+        return sessions::execute_once(state, request, |_| Err(refusal));
     }
     if let Op::Batch(batch) = op {
         let default = BatchTerms::default();
-        return delegations::batch::apply(
-            state,
-            request,
-            ctx,
-            batch,
-            plan.batch.as_ref().unwrap_or(&default),
-        );
+        let terms = plan.batch.as_ref().unwrap_or(&default);
+        return delegations::batch::apply(state, request, ctx, batch, terms);
     }
     let is_new = sessions::answered(state, request.session, request.sequence).is_none()
         && !sessions::is_abandoned(state, request.session, request.sequence);
@@ -163,7 +159,7 @@ pub(super) fn mutate(
     };
     let reply = match op.inodes()[0].and_then(InodeId::volume) {
         Some(volume) => volumes::mutate(state, volume, request, &ctx, op, plan),
-        None => mutate_planned(state, (index, term), request, &ctx, (op, plan), is_new),
+        None => mutate_planned(state, term, request, &ctx, op, plan, is_new),
     };
     state.current.payer = Payer::AllQuotas;
     if is_new && matches!(reply, Reply::Outcome { outcome: Ok(_), .. }) {
@@ -183,10 +179,11 @@ pub(super) fn mutate(
 /// Executes a change outside volumes, if its plan has all that it needs.
 fn mutate_planned(
     state: &mut State,
-    (index, term): (u64, u64),
+    term: u64,
     request: &SessionRequest,
     ctx: &ApplyContext<'_>,
-    (op, plan): (&Op, &Plan),
+    op: &Op,
+    plan: &Plan,
     is_new: bool,
 ) -> Reply {
     let footprint = Footprint::new(state, op, plan);
@@ -199,7 +196,7 @@ fn mutate_planned(
     }
     let new_inode = if let Op::Mkdir { .. } = op { plan.new_inode.or(ctx.new_inode) } else { ctx.new_inode };
     let ctx = ApplyContext { new_inode, paths: footprint.paths.as_ref(), ..*ctx };
-    sessions::execute_once(state, index, request, |state| {
+    sessions::execute_once(state, request, |state| {
         plan.late.map_or(Ok(()), |late| state.check_late(&late, op, footprint.named, &footprint.held))?;
         match plan.transaction {
             Some(transaction) => view::execute(state, &ctx, op, &footprint, transaction),

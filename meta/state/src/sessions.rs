@@ -150,21 +150,20 @@ pub fn is_abandoned(state: &State, session: SessionId, sequence: u64) -> bool {
 #[allow(clippy::result_large_err, reason = "a reply is hardly larger than the outcome in its place")]
 pub(crate) fn execute_once(
     state: &mut State,
-    index: u64,
     request: &SessionRequest,
     execute: impl FnOnce(&mut State) -> Outcome,
 ) -> Reply {
-    execute_or_defer(state, index, request, |state| Ok(execute(state)))
+    execute_or_defer(state, request, |state| Ok(execute(state)))
 }
 
 /// Like [`execute_once`]. If `execute` fails, the request stays open, and that reply is not cached.
 pub(crate) fn execute_or_defer(
     state: &mut State,
-    index: u64,
     request: &SessionRequest,
     execute: impl FnOnce(&mut State) -> Result<Outcome, Reply>,
 ) -> Reply {
     let SessionRequest { session, sequence, low_water } = *request;
+    let index = state.applied();
     let Some(known) = state.sessions.low_water(session, sequence) else {
         probe!("request of a session that is gone");
         return Reply::UnknownSession;

@@ -30,8 +30,7 @@ pub(crate) fn apply(
     batch: &LocalBatch,
     terms: &BatchTerms,
 ) -> Reply {
-    let index = state.applied();
-    sessions::execute_or_defer(state, index, request, |state| {
+    sessions::execute_or_defer(state, request, |state| {
         let is_current = match batch.tenure {
             0 => batch.changes.is_empty(),
             _ => plant!("batch-ignores-tenure", batch.tenure == state.delegations.tenure(ctx.session), true),

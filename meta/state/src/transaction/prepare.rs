@@ -23,7 +23,7 @@ pub enum Unprepared {
     Refused(Refusal),
 }
 
-pub(crate) fn prepare(state: &mut State, index: u64, prepare: &Prepare) -> Reply {
+pub(crate) fn prepare(state: &mut State, prepare: &Prepare) -> Reply {
     if let Some(intent) = state.transactions.prepared_calls.get(&prepare.call) {
         return Reply::Prepared(state.evidence(*intent));
     }
@@ -41,7 +41,7 @@ pub(crate) fn prepare(state: &mut State, index: u64, prepare: &Prepare) -> Reply
         Some(id) => state.namespace.reserve_id(id),
         None => {}
     }
-    let id = IntentId { group: state.layout.group(), index };
+    let id = IntentId { group: state.layout.group(), index: state.applied() };
     state.add_intent(id, Intent { call: prepare.call, age: prepare.age, items });
     Reply::Prepared(state.evidence(id))
 }

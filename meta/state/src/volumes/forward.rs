@@ -12,7 +12,7 @@ use super::locks::session_key;
 use super::records::Table;
 use super::space::{gaps, in_a_row, span};
 use super::{Availability, View, Volume, malformed};
-use crate::apply::{ApplyContext, DataMode};
+use crate::apply::ApplyContext;
 use crate::command::{CommandKind, Plan, Reply};
 use crate::sessions::{self, SessionRequest};
 use crate::{SliceState, State, data, fields};
@@ -375,15 +375,7 @@ impl Volume<'_> {
             return Err(VolumeError::Busy);
         }
         let altered = self.view().cached_inodes_of(&op);
-        let ctx = ApplyContext {
-            time: self.time,
-            region: self.region.get(),
-            session: local,
-            caller,
-            new_inode: None,
-            paths: None,
-            data: DataMode::Direct,
-        };
+        let ctx = ApplyContext::new(self.time, self.region.get(), local, caller);
         let (outcome, _) =
             self.execute_call(member, &Call { ctx, op: &op, forwarded: Some(forwarded), payload: &payload })?;
         if self.state.current.shortage.take().is_some() {

@@ -43,8 +43,7 @@ pub(crate) fn mutate(
     op: &Op,
     plan: &Plan,
 ) -> Reply {
-    let index = state.applied();
-    sessions::execute_or_defer(state, index, request, |state| {
+    sessions::execute_or_defer(state, request, |state| {
         let Some(mut member) = state.volume_member(id) else { return Ok(Err(Refusal::Stale)) };
         let mut volume = Volume::new(state, &member, ctx.time);
         let outcome = match volume.view().outgoing(request.session, request.sequence) {

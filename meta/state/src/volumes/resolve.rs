@@ -3,7 +3,7 @@
 use super::Volume;
 use super::local::Call;
 use super::records::{Number, Table};
-use crate::apply::{ApplyContext, DataMode};
+use crate::apply::ApplyContext;
 use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_core::namespace::{Caller, Op, Refusal, RenameMode};
 use mooseng_meta_merge::{conflict_of, has_lost_against};
@@ -49,15 +49,7 @@ impl Volume<'_> {
     fn execute_as_root(&mut self, member: &mut Member, op: &Op) -> Result<BTreeSet<InodeId>, VolumeError> {
         let named = self.view().inodes_of(op);
         let caller = Caller::ROOT;
-        let ctx = ApplyContext {
-            time: self.time,
-            region: self.region.get(),
-            session: SessionId(0),
-            caller: &caller,
-            new_inode: None,
-            paths: None,
-            data: DataMode::Direct,
-        };
+        let ctx = ApplyContext::new(self.time, self.region.get(), SessionId(0), &caller);
         let (outcome, altered) =
             self.execute_call(member, &Call { ctx, op, forwarded: None, payload: &[] })?;
         if self.state.current.shortage.take().is_some() {
