@@ -73,93 +73,95 @@ pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Com
     state.current.changes = None;
     state.current.batch = None;
     state.begin_saving();
-    let applied = dispatch(state, term, command);
+    let mut effects = Vec::new();
+    let reply = dispatch(state, term, command, &mut effects).unwrap_or_else(Reply::Refused);
     state.quotas.update_grace_periods(hierarchy!(state), command.time);
     state.quotas.propagate(hierarchy!(state));
     state.end_saving();
-    applied
+    Applied { reply, effects }
 }
 
-fn dispatch(state: &mut State, term: u64, command: &Command) -> Applied {
-    let mut effects = Vec::new();
-    let reply = match &command.kind {
-        kind if kind.level() > state.level() => Reply::Refused(Refusal::Unsupported),
-        CommandKind::Noop => Reply::Done,
+/// A rule without a reply of its own ends in `Done`.
+fn dispatch(
+    state: &mut State,
+    term: u64,
+    command: &Command,
+    effects: &mut Vec<Effect>,
+) -> Result<Reply, Refusal> {
+    let time = command.time;
+    match &command.kind {
+        kind if kind.level() > state.level() => return Err(Refusal::Unsupported),
+        CommandKind::Noop => {}
         CommandKind::Undo(command) => crate::undo::apply(state, command),
-        CommandKind::Keys(step) => state.apply_keys(command.time, step),
-        CommandKind::Volume(step) => volumes::apply(state, command.time, step),
-        CommandKind::Federation(step) => state.volumes.apply_federation(&state.layout, command.time, step),
-        CommandKind::Export(command) => crate::exports::apply(state, command),
-        CommandKind::Backup(step) => state.apply_backup(command.time, step),
+        CommandKind::Keys(step) => return Ok(state.apply_keys(time, step)),
+        CommandKind::Volume(step) => return Ok(volumes::apply(state, time, step)),
+        CommandKind::Federation(step) => {
+            return Ok(state.volumes.apply_federation(&state.layout, time, step));
+        }
+        CommandKind::Export(command) => return Ok(crate::exports::apply(state, command)),
+        CommandKind::Backup(step) => state.apply_backup(time, step)?,
         CommandKind::RaiseLevel { level } => maintenance::raise_level(state, *level),
-        CommandKind::Groups(kind) => groups::apply(state, command.time, kind, &mut effects),
+        CommandKind::Groups(kind) => return groups::apply(state, time, kind, effects),
         CommandKind::OpenSession { .. }
         | CommandKind::CloseSession { .. }
         | CommandKind::ExpireSessions { .. }
             if state.layout.group() != GroupId::ROOT =>
         {
-            Reply::WrongGroup { slot: InodeId::ROOT.slot() }
+            return Ok(Reply::WrongGroup { slot: InodeId::ROOT.slot() });
         }
-        CommandKind::OpenSession { nonce, caches } => sessions::open(state, *nonce, *caches, &mut effects),
-        CommandKind::CloseSession { session } => {
-            effects.extend(sessions::end(state, *session).then_some(Effect::SessionEnded(*session)));
-            Reply::Done
+        CommandKind::OpenSession { nonce, caches } => {
+            return Ok(sessions::open(state, *nonce, *caches, effects));
         }
+        CommandKind::CloseSession { session } => effects.extend(sessions::end(state, *session)),
         CommandKind::ExpireSessions { sessions } => {
-            for session in sessions {
-                effects.extend(sessions::end(state, *session).then_some(Effect::SessionEnded(*session)));
-            }
-            Reply::Done
+            effects.extend(sessions.iter().filter_map(|session| sessions::end(state, *session)));
         }
         CommandKind::SetCaching { sessions, caches } => {
             for session in sessions {
                 effects.extend(sessions::set_caching(state, *session, *caches));
             }
-            Reply::Done
         }
         CommandKind::Revoke { sessions } => delegations::revoke(state, sessions),
-        CommandKind::Mutate { session, sequence, op, .. }
-            if request_has_to_wait(state, command.deleted_max, (*session, *sequence), op) =>
-        {
-            Reply::HasToWait
-        }
         CommandKind::Mutate { session, sequence, low_water, slot: _, op, caller, plan } => {
+            if request_has_to_wait(state, command.deleted_max, (*session, *sequence), op) {
+                return Ok(Reply::HasToWait);
+            }
             let request = SessionRequest { session: *session, sequence: *sequence, low_water: *low_water };
-            let ctx = ApplyContext::new(command.time, command.region, *session, caller);
-            groups::mutate(state, term, &request, &ctx, op, plan.as_deref().unwrap_or(&Plan::default()))
+            let ctx = ApplyContext::new(time, command.region, *session, caller);
+            let no_plan = Plan::default();
+            return Ok(groups::mutate(state, term, &request, &ctx, op, plan.as_deref().unwrap_or(&no_plan)));
         }
-        CommandKind::Hosts(hosts) => Reply::Hosts(crate::hosts::execute(state, command.time, hosts)),
-        CommandKind::AllotReplica { server, nonce } => allot_replica(state, *server, *nonce),
+        CommandKind::Hosts(hosts) => return Ok(Reply::Hosts(crate::hosts::execute(state, time, hosts))),
+        CommandKind::AllotReplica { server, nonce } => return Ok(allot_replica(state, *server, *nonce)),
         CommandKind::Collect { orphans } => unlink::collect(state, orphans),
-        CommandKind::PurgeTrash { items, reason } => trash::purge(state, command.time, items, *reason),
+        CommandKind::PurgeTrash { items, reason } => trash::purge(state, time, items, *reason),
         CommandKind::DeleteCut { first } => {
             first.iter().for_each(|inode| state.data.delete_hidden_of(&state.backups, *inode));
             state.data.delete_hidden(&state.backups);
-            Reply::Done
         }
         CommandKind::RegisterServer { server, process, kind, address, rack } => {
-            maintenance::register(state, *server, *process, *kind, address, rack)
+            maintenance::register(state, *server, *process, *kind, address, rack)?;
         }
-        CommandKind::ServerMode { server, change } => set_mode::change(state, *server, *change),
+        CommandKind::ServerMode { server, change } => set_mode::change(state, *server, *change)?,
         CommandKind::SetSetting { setting, value, marks_hosts } => {
             if *marks_hosts {
                 state.hosts.mark_all();
             }
-            state.apply_setting(*setting, *value)
+            state.apply_setting(*setting, *value)?;
         }
-        CommandKind::Chain(report) => state.audit.apply_chain(&state.hosts, command.time, report),
-        CommandKind::Classes(step) => state.apply_classes(step),
-        CommandKind::Rebalance(change) => state.disks.apply_rebalance(&state.scalars, *change),
+        CommandKind::Chain(report) => state.audit.apply_chain(&state.hosts, time, report)?,
+        CommandKind::Classes(step) => state.apply_classes(step)?,
+        CommandKind::Rebalance(change) => state.disks.apply_rebalance(&state.scalars, *change)?,
         CommandKind::ForgetSlices { slices } => maintenance::forget(state, slices),
         CommandKind::AbandonSlices { slices } => {
             slices.iter().for_each(|slice| state.data.take_pending(*slice));
             Reply::Done
         }
         CommandKind::MovePart { slice, index, source, target } => {
-            maintenance::move_part(state, *slice, *index, *source, *target)
+            maintenance::move_part(state, *slice, *index, *source, *target)?;
         }
-    };
-    Applied { reply, effects }
+    }
+    Ok(Reply::Done)
 }
 
 /// Must this request wait until cuts are deleted or old data saved? A retry of an executed request never waits.

@@ -2,7 +2,6 @@
 //!
 //! A metalogger can replace only its latest mark. Whatever it reports, the marks of its last 366 days stay.
 
-use crate::command::Reply;
 use crate::store::field::keyed_records;
 use crate::store::subject::subject;
 use crate::{Hosts, SmallTable, fields};
@@ -95,24 +94,25 @@ impl Chains {
         })
     }
 
-    pub(crate) fn apply_chain(&mut self, hosts: &Hosts, time: WallTime, report: &ChainReport) -> Reply {
-        let Ok(principal) = report.principal.parse::<Principal>() else {
-            return Reply::Refused(Refusal::Invalid);
-        };
+    pub(crate) fn apply_chain(
+        &mut self,
+        hosts: &Hosts,
+        time: WallTime,
+        report: &ChainReport,
+    ) -> Result<(), Refusal> {
+        let principal = report.principal.parse::<Principal>().map_err(|_| Refusal::Invalid)?;
         let key = PrincipalId::of(&principal).0;
         let mark = Mark { time, round: report.round };
         let known = self.chains.get(&key).cloned();
         if known.is_none() && self.chains.len() >= CHAINS_MAX {
-            let Some(unused) = self.unused_chain(hosts, mark.day()) else {
-                return Reply::Refused(Refusal::NoSpace);
-            };
+            let unused = self.unused_chain(hosts, mark.day()).ok_or(Refusal::NoSpace)?;
             self.chains.remove(&unused);
         }
         let new = || ChainRecord { principal: report.principal.clone(), kept: Vec::new(), latest: mark };
         let mut chain = known.unwrap_or_else(new);
         chain.add(mark, report.is_broken);
         self.chains.insert(key, chain);
-        Reply::Done
+        Ok(())
     }
 
     /// The oldest chain whose metalogger is revoked, or has been silent for a year.
@@ -130,12 +130,14 @@ mod tests {
     use super::*;
     use crate::State;
     use crate::StateConfig;
+    use crate::command::Reply;
     use crate::image::{image, restore};
 
     fn report(state: &mut State, name: usize, day: i64, position: u64, is_broken: bool) -> Reply {
         let round = RoundHash { feed: 1, position, hash: [7; 32] };
         let report = ChainReport { principal: format!("metalogger/m{name}"), round, is_broken };
-        state.audit.apply_chain(&state.hosts, WallTime(day * DAY_NANOS), &report)
+        let result = state.audit.apply_chain(&state.hosts, WallTime(day * DAY_NANOS), &report);
+        result.map_or_else(Reply::Refused, |()| Reply::Done)
     }
 
     fn positions(state: &State) -> Vec<u64> {

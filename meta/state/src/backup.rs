@@ -23,7 +23,7 @@ mod snapshots;
 mod tests;
 
 use crate::backup::generation::Generation;
-use crate::command::{BackupCommand, Reply};
+use crate::command::BackupCommand;
 use crate::store::field::keyed_records;
 use crate::store::subject::subject;
 use crate::{BySlot, HeldBackups, Scalars, Settings, SmallTable, State, StateTable, fields};
@@ -94,16 +94,16 @@ impl Backups {
         self.records.iter().filter(move |(_, backup)| backup.stage == stage).map(|(index, _)| *index)
     }
 
-    fn begin(&mut self, scalars: &Scalars, time: WallTime) -> Reply {
+    fn begin(&mut self, scalars: &Scalars, time: WallTime) -> Result<(), Refusal> {
         if self.confirmed().count() >= BACKUPS_MAX {
-            return Reply::Refused(Refusal::NoSpace);
+            return Err(Refusal::NoSpace);
         }
         plant!("backup-releases-the-old-one-first", (), self.release(|_| true));
         if let Some(running) = self.running() {
             self.records.remove(&running);
         }
         self.records.insert(scalars.applied, BackupRecord { stage: BackupStage::Running, time });
-        Reply::Done
+        Ok(())
     }
 
     fn complete(&mut self, settings: &Settings, index: u64) {
@@ -161,10 +161,10 @@ impl State {
     }
 
     /// Applies a step of a backup. A step that names a backup in the wrong stage is refused.
-    pub(crate) fn apply_backup(&mut self, time: WallTime, command: &BackupCommand) -> Reply {
+    pub(crate) fn apply_backup(&mut self, time: WallTime, command: &BackupCommand) -> Result<(), Refusal> {
         let is_confirmed = |index| self.backups.confirmed().any(|(other, _)| other == index);
         match *command {
-            BackupCommand::Begin => return self.backups.begin(&self.scalars, time),
+            BackupCommand::Begin => self.backups.begin(&self.scalars, time)?,
             BackupCommand::Confirm { index } if is_confirmed(index) => {}
             BackupCommand::Confirm { index } if self.backups.running() == Some(index) => {
                 self.backups.records.change(&index, |backup| backup.stage = BackupStage::Confirmed);
@@ -178,17 +178,15 @@ impl State {
             BackupCommand::Release { index } => {
                 self.backups.release(|other| index.is_none_or(|index| index == other));
             }
-            BackupCommand::Point(ref step) => {
-                return self.apply_point(time, step).map_or_else(Reply::Refused, |()| Reply::Done);
-            }
+            BackupCommand::Point(ref step) => self.apply_point(time, step)?,
             BackupCommand::Free { ref slices } => {
                 slices.iter().for_each(|slice| self.data.free(&self.backups, *slice))
             }
             BackupCommand::ConfirmGeneration { generation } if generation == self.backups.generation() => {
                 self.backups.confirm_generation();
             }
-            _ => return Reply::Refused(Refusal::Conflict),
+            _ => return Err(Refusal::Conflict),
         }
-        Reply::Done
+        Ok(())
     }
 }

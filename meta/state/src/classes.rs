@@ -1,6 +1,5 @@
 //! The root group's definitions of named storage classes. No rule of `apply` depends on them, and none is ever deleted.
 
-use crate::command::Reply;
 use crate::store::field::keyed_records;
 use crate::store::subject::subject;
 use crate::{SliceTime, SmallTable, State, fields};
@@ -86,19 +85,17 @@ impl State {
         }
     }
 
-    pub(crate) fn apply_classes(&mut self, command: &ClassCommand) -> Reply {
+    pub(crate) fn apply_classes(&mut self, command: &ClassCommand) -> Result<(), Refusal> {
         match command {
             ClassCommand::Define(definition) => {
-                let Ok(id) = self.admit_class(definition) else { return Reply::Refused(Refusal::Invalid) };
+                let id = self.admit_class(definition).map_err(|_| Refusal::Invalid)?;
                 self.classes.records.insert(id, definition.clone());
                 self.keys.note_key_change();
             }
             ClassCommand::AddBucket { label, bucket, servers } => {
-                return self.disks.add_bucket(*label, *bucket, servers);
+                self.disks.add_bucket(*label, *bucket, servers)?
             }
-            ClassCommand::RemoveBucket { label, servers } => {
-                return self.disks.remove_bucket(*label, servers);
-            }
+            ClassCommand::RemoveBucket { label, servers } => self.disks.remove_bucket(*label, servers),
             ClassCommand::Renew(times) => {
                 for &(slice, time) in times {
                     if !self.moves.is_frozen(&self.layout, slice.slot()) {
@@ -107,6 +104,6 @@ impl State {
                 }
             }
         }
-        Reply::Done
+        Ok(())
     }
 }

@@ -15,7 +15,6 @@ pub(crate) mod tests;
 
 pub(crate) use late::EndedTenure;
 
-use crate::command::Reply;
 use crate::quota::Restrictions;
 use crate::quota::credit::DirectoryCredit;
 use crate::store::field::keyed_records;
@@ -112,13 +111,12 @@ keyed_records! {
 }
 
 /// Ends the tenures of those sessions whose caching is disabled. Only they are certain to have no lease left.
-pub(crate) fn revoke(state: &mut State, sessions: &[SessionId]) -> Reply {
+pub(crate) fn revoke(state: &mut State, sessions: &[SessionId]) {
     for session in sessions {
         if !state.sessions.caches(*session) {
             state.end_tenure(*session);
         }
     }
-    Reply::Done
 }
 
 impl Delegations {

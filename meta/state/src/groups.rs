@@ -50,7 +50,7 @@ pub(super) fn apply(
     time: WallTime,
     command: &GroupCommand,
     effects: &mut Vec<Effect>,
-) -> Reply {
+) -> Result<Reply, Refusal> {
     match command {
         GroupCommand::RegisterSession { .. }
         | GroupCommand::EndSessions { .. }
@@ -59,47 +59,34 @@ pub(super) fn apply(
         | GroupCommand::RevokeExport { .. }
             if state.layout.group() == GroupId::ROOT =>
         {
-            return Reply::Refused(Refusal::Invalid);
+            return Err(Refusal::Invalid);
         }
         GroupCommand::RegisterSession { session, nonce, caches, map_index } => {
-            return sessions::register(state, (*session, *nonce, *caches), *map_index, effects);
+            return Ok(sessions::register(state, (*session, *nonce, *caches), *map_index, effects));
         }
         GroupCommand::EndSessions { sessions, map_index } => {
             state.layout.raise_map_index(*map_index);
-            for session in sessions {
-                effects.extend(sessions::end(state, *session).then_some(Effect::SessionEnded(*session)));
-            }
+            effects.extend(sessions.iter().filter_map(|session| sessions::end(state, *session)));
         }
         GroupCommand::Barrier { backup } => backup.iter().for_each(|backup| state.hold_for_backup(*backup)),
         GroupCommand::EndBackups(held) => state.backups.end(&state.scalars, held),
         GroupCommand::Borders(command) => state.apply_border(command, time),
         GroupCommand::CopyKeys(keys) => state.copy_keys(*keys),
-        GroupCommand::CopyExport(copy) => {
-            return state.adopt_export(copy).map_or_else(Reply::Refused, |()| Reply::Done);
-        }
+        GroupCommand::CopyExport(copy) => state.adopt_export(copy)?,
         GroupCommand::RevokeExport { principal, map_index } => {
             state.layout.raise_map_index(*map_index);
             // Only the groups that the export has used have a copy.
             let _ = state.exports.revoke(PrincipalId(*principal));
         }
-        GroupCommand::Owners(command) => {
-            return state.apply_owners(command).map_or_else(Reply::Refused, |()| Reply::Done);
-        }
-        GroupCommand::Layout(command) => {
-            return state
-                .layout
-                .apply_layout(&state.config, &state.scalars, command)
-                .map_or_else(Reply::Refused, |()| Reply::Done);
-        }
-        GroupCommand::Snapshots(command) => {
-            return state.apply_snapshots(command).map_or_else(Reply::Refused, |()| Reply::Done);
-        }
-        GroupCommand::Prepare(prepare) => return prepare::prepare(state, prepare),
-        GroupCommand::Close => return state.close().map_or_else(Reply::Refused, |()| Reply::Done),
+        GroupCommand::Owners(command) => state.apply_owners(command)?,
+        GroupCommand::Layout(command) => state.layout.apply_layout(&state.config, &state.scalars, command)?,
+        GroupCommand::Snapshots(command) => state.apply_snapshots(command)?,
+        GroupCommand::Prepare(prepare) => return Ok(prepare::prepare(state, prepare)),
+        GroupCommand::Close => state.close()?,
         GroupCommand::Slots(SlotCommand::Stage { .. }) if state.layout.is_closed() => {
-            return Reply::Refused(Refusal::Conflict);
+            return Err(Refusal::Conflict);
         }
-        GroupCommand::Slots(command) => return steps::apply(state, command).unwrap_or_else(Reply::Refused),
+        GroupCommand::Slots(command) => return steps::apply(state, command),
         GroupCommand::Resolve(resolution) => {
             if let Some(intent) = intent_of(state, resolution) {
                 state.resolve(intent, resolution.commit.as_ref());
@@ -117,7 +104,7 @@ pub(super) fn apply(
             }
         }
     }
-    Reply::Done
+    Ok(Reply::Done)
 }
 
 /// Executes a client's change, and so decides its transaction, if it has one.

@@ -96,10 +96,10 @@ fn add(state: &mut State, (session, nonce, caches): (SessionId, Nonce, bool), ef
     effects.push(Effect::SessionOpened(session));
 }
 
-/// Removes a session with its cached replies, pending slices, locks and delegations. Returns false if it does not exist.
-pub(crate) fn end(state: &mut State, session: SessionId) -> bool {
+/// Removes a session with its cached replies, pending slices, locks and delegations. `None` if it does not exist.
+pub(crate) fn end(state: &mut State, session: SessionId) -> Option<Effect> {
     state.end_tenure(session);
-    let Some(record) = state.sessions.records.remove(&session) else { return false };
+    let record = state.sessions.records.remove(&session)?;
     let nonce = state.sessions.nonces.remove(&record.nonce);
     assert_eq!(nonce, Some(session), "every session is indexed by its nonce");
     state.sessions.caching.remove(&session);
@@ -108,7 +108,7 @@ pub(crate) fn end(state: &mut State, session: SessionId) -> bool {
     state.locks.release(session);
     state.end_in_volumes(session);
     plant!("pending-slices-never-collected", forget_pending(state, session), ());
-    true
+    Some(Effect::SessionEnded(session))
 }
 
 /// Sets whether a session may hold leases. Returns `None` if it does not exist.

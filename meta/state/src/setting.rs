@@ -2,7 +2,6 @@
 //! follows its own configuration.
 
 use crate::State;
-use crate::command::Reply;
 use crate::store::field::keyed_records;
 use crate::store::subject::subject;
 use crate::{SmallTable, fields};
@@ -41,14 +40,14 @@ impl Settings {
 }
 
 impl State {
-    pub(crate) fn apply_setting(&mut self, setting: Setting, value: Option<u64>) -> Reply {
+    pub(crate) fn apply_setting(&mut self, setting: Setting, value: Option<u64>) -> Result<(), Refusal> {
         match value {
-            Some(value) if setting.check(value).is_err() => return Reply::Refused(Refusal::Invalid),
+            Some(value) if setting.check(value).is_err() => return Err(Refusal::Invalid),
             Some(value) => self.settings.records.insert(setting, SettingValue(value)),
             None => self.settings.records.remove(&setting),
         };
         self.backups.follow_point_schedule(&self.settings);
-        Reply::Done
+        Ok(())
     }
 }
 
@@ -56,7 +55,7 @@ impl State {
 mod tests {
     use super::*;
     use crate::StateConfig;
-    use crate::command::CommandKind;
+    use crate::command::{CommandKind, Reply};
     use crate::fixtures::apply_next;
     use crate::image::{image, restore};
     use mooseng_core::level::Level;

@@ -32,7 +32,6 @@ pub(crate) use records::{UndoIndex, UndoRecord, UndoTotals};
 pub use records::{UndoKey, UndoTotal, Verdict};
 pub(crate) use values::SavedValue;
 
-use crate::command::Reply;
 use crate::store::subject::subject;
 use crate::{BySlot, SmallTable, State, StateTable, fields, undo};
 use mooseng_core::history::SnapshotNumber;
@@ -81,7 +80,7 @@ fields!(enum UndoCommand {
     4 => Save { file, ranges },
 });
 
-pub(crate) fn apply(state: &mut State, command: &UndoCommand) -> Reply {
+pub(crate) fn apply(state: &mut State, command: &UndoCommand) {
     let mut work_left = state.data.deletable as usize;
     match command {
         UndoCommand::Judge(verdicts) => {
@@ -98,5 +97,4 @@ pub(crate) fn apply(state: &mut State, command: &UndoCommand) -> Reply {
             }
         }
     }
-    Reply::Done
 }

@@ -1,6 +1,5 @@
 //! Commands from the leader's maintenance tasks: chunk server registration, garbage collection and repair.
 
-use crate::command::Reply;
 use crate::{ChunkServerRecord, LOCATION_BYTES_MAX, State};
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::identity::Principal;
@@ -13,9 +12,8 @@ use mooseng_core::{plant, probe};
 const SERVERS_MAX: usize = 10_000;
 
 /// Raises the format level. It never falls.
-pub(super) fn raise_level(state: &mut State, level: Level) -> Reply {
+pub(super) fn raise_level(state: &mut State, level: Level) {
     state.config.level = state.level().max(level);
-    Reply::Done
 }
 
 /// Registers a disk, or updates its record. Its labels stay, and a new disk gets those of its host.
@@ -26,37 +24,36 @@ pub(super) fn register(
     kind: DiskKind,
     address: &str,
     rack: &str,
-) -> Reply {
+) -> Result<(), Refusal> {
     if server == ServerId(0) || address.is_empty() || address.len().max(rack.len()) > LOCATION_BYTES_MAX {
-        return Reply::Refused(Refusal::Invalid);
+        return Err(Refusal::Invalid);
     }
     if state.disks.mode(server).is_retired {
-        return Reply::Refused(Refusal::ServerRetired);
+        return Err(Refusal::ServerRetired);
     }
     if state.hosts.is_revoked(&Principal::chunk(server)) || state.hosts.is_revoked(&Principal::chunk(process))
     {
-        return Reply::Refused(Refusal::ServerRetired);
+        return Err(Refusal::ServerRetired);
     }
     if state.disks.chunk_servers().get(&server).is_none() && state.disks.chunk_servers().len() >= SERVERS_MAX
     {
-        return Reply::Refused(Refusal::NoSpace);
+        return Err(Refusal::NoSpace);
     }
     let rack = plant!("rack-name-truncated", rack, rack.get(..4).unwrap_or(rack));
     let labels =
         state.disks.get(server).map_or_else(|| state.labels_of_new_disk(process), |known| known.labels);
     let record = ChunkServerRecord { process, kind, labels, address: address.into(), rack: rack.into() };
     state.disks.register(server, record);
-    Reply::Done
+    Ok(())
 }
 
 /// Drops garbage slices whose parts were deleted wherever possible. Ignores all other slices.
-pub(super) fn forget(state: &mut State, slices: &[SliceId]) -> Reply {
+pub(super) fn forget(state: &mut State, slices: &[SliceId]) {
     for slice in slices {
         if !state.data.forget_garbage(slice) {
             probe!("a slice is forgotten twice");
         }
     }
-    Reply::Done
 }
 
 /// Compare-and-swap on a part's location. Refused unless the part is on `source` and `target` holds no part
@@ -67,23 +64,23 @@ pub(super) fn move_part(
     index: u8,
     source: Option<ServerId>,
     target: Option<ServerId>,
-) -> Reply {
+) -> Result<(), Refusal> {
     let Some(live) = state.data.live().get(&slice) else {
         probe!("a part of a deleted slice was rebuilt");
-        return Reply::Refused(Refusal::Conflict);
+        return Err(Refusal::Conflict);
     };
-    let Some(current) = live.servers.get(index) else { return Reply::Refused(Refusal::Invalid) };
+    let current = live.servers.get(index).ok_or(Refusal::Invalid)?;
     if live.format().in_bucket || target.is_some_and(ServerId::is_bucket) {
-        return Reply::Refused(Refusal::Invalid);
+        return Err(Refusal::Invalid);
     }
     if current != source || target.is_some_and(|target| live.servers.holds(target)) {
         probe!("a part move fails its compare-and-swap");
-        plant!("move-part-without-compare", return Reply::Refused(Refusal::Conflict), ());
+        plant!("move-part-without-compare", return Err(Refusal::Conflict), ());
     }
     if target.is_some_and(|target| state.disks.mode(target).refuses_parts()) {
-        return Reply::Refused(Refusal::ServerRetired);
+        return Err(Refusal::ServerRetired);
     }
     target.into_iter().for_each(|target| state.disks.note_new_part(&state.scalars, target));
     state.data.assign_part(slice, index, target);
-    Reply::Done
+    Ok(())
 }

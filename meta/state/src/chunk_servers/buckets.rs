@@ -2,7 +2,6 @@
 //!
 //! A bucket has the only copy of its slices. So a heartbeat alone must not make one.
 
-use crate::command::Reply;
 use crate::store::field::keyed_records;
 use crate::{Disks, fields};
 use mooseng_core::id::ServerId;
@@ -36,32 +35,36 @@ impl Disks {
     }
 
     /// The label is free for another bucket once no chunk server with a disk is left.
-    pub(crate) fn add_bucket(&mut self, label: Label, bucket: ServerId, added: &BTreeSet<ServerId>) -> Reply {
+    pub(crate) fn add_bucket(
+        &mut self,
+        label: Label,
+        bucket: ServerId,
+        added: &BTreeSet<ServerId>,
+    ) -> Result<(), Refusal> {
         if !bucket.is_bucket() || added.is_empty() {
-            return Reply::Refused(Refusal::Invalid);
+            return Err(Refusal::Invalid);
         }
         let known = self.buckets.get(&label);
         let mut servers = known.map(|known| known.servers.clone()).unwrap_or_default();
         servers.retain(|server| self.has_disks(*server));
         if !servers.is_empty() && known.is_some_and(|known| known.bucket != bucket) {
-            return Reply::Refused(Refusal::Conflict);
+            return Err(Refusal::Conflict);
         }
         servers.extend(added);
         if servers.len() > BUCKET_SERVERS_MAX || (known.is_none() && self.buckets.len() >= BUCKETS_MAX) {
-            return Reply::Refused(Refusal::NoSpace);
+            return Err(Refusal::NoSpace);
         }
         self.buckets.insert(label, BucketRecord { bucket, servers });
-        Reply::Done
+        Ok(())
     }
 
-    pub(crate) fn remove_bucket(&mut self, label: Label, removed: &BTreeSet<ServerId>) -> Reply {
+    pub(crate) fn remove_bucket(&mut self, label: Label, removed: &BTreeSet<ServerId>) {
         if let Some(mut record) = self.buckets.remove(&label) {
             record.servers.retain(|server| !removed.contains(server) && self.has_disks(*server));
             if !record.servers.is_empty() {
                 self.buckets.insert(label, record);
             }
         }
-        Reply::Done
     }
 }
 
@@ -70,7 +73,7 @@ mod tests {
     use super::*;
     use crate::State;
     use crate::StateConfig;
-    use crate::command::{ClassCommand, CommandKind, ModeChange};
+    use crate::command::{ClassCommand, CommandKind, ModeChange, Reply};
     use crate::fixtures::apply_next;
     use mooseng_core::label::DiskKind;
 

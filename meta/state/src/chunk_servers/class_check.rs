@@ -193,7 +193,8 @@ mod tests {
             label: "cloud".parse().unwrap(),
             bucket,
             servers: [ServerId(1)].into(),
-        });
+        })
+        .unwrap();
         for (stage, phrase, may_be_forced) in [
             ("after=1d copies=2 on=hdd", "stage 2: no disk has the label hdd", false),
             ("after=1d on=fast", "no chunk server serves a bucket fast", false),

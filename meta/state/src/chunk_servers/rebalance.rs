@@ -1,6 +1,6 @@
 //! The operator's last order to rebalance the chunk servers, and how it ended. [`mooseng_meta_maintenance::repair`] acts on it.
 
-use crate::command::{RebalanceChange, Reply};
+use crate::command::RebalanceChange;
 use crate::fields;
 use crate::store::field::keyed_records;
 use crate::{Disks, Scalars};
@@ -69,20 +69,24 @@ impl Disks {
             .is_none_or(|own| (own.started, own.is_stopped) < (order.started, order.is_stopped))
     }
 
-    pub(crate) fn apply_rebalance(&mut self, scalars: &Scalars, change: RebalanceChange) -> Reply {
+    pub(crate) fn apply_rebalance(
+        &mut self,
+        scalars: &Scalars,
+        change: RebalanceChange,
+    ) -> Result<(), Refusal> {
         let record = match (change, self.running_rebalance()) {
             (RebalanceChange::Start { threshold_percent }, _) => {
                 if !Rebalance::THRESHOLDS_PERCENT.contains(&threshold_percent) {
-                    return Reply::Refused(Refusal::Invalid);
+                    return Err(Refusal::Invalid);
                 }
                 Rebalance { started: scalars.applied, threshold_percent, phase: RebalancePhase::Running }
             }
             (RebalanceChange::Copy(order @ RebalanceOrder { started, threshold_percent, is_stopped }), _) => {
                 if started == 0 || !Rebalance::THRESHOLDS_PERCENT.contains(&threshold_percent) {
-                    return Reply::Refused(Refusal::Invalid);
+                    return Err(Refusal::Invalid);
                 }
                 if !self.lacks_rebalance_order(order) {
-                    return Reply::Refused(Refusal::Conflict);
+                    return Err(Refusal::Conflict);
                 }
                 let phase = if is_stopped { RebalancePhase::Stopped } else { RebalancePhase::Running };
                 Rebalance { started, threshold_percent, phase }
@@ -90,7 +94,7 @@ impl Disks {
             (RebalanceChange::Stop, None) => match self.rebalance() {
                 // Other groups may still be moving parts.
                 Some(ended) => Rebalance { phase: RebalancePhase::Stopped, ..ended },
-                None => return Reply::Done,
+                None => return Ok(()),
             },
             (RebalanceChange::Stop, Some(running)) => {
                 plant!(
@@ -105,9 +109,9 @@ impl Disks {
                 let phase = if is_balanced { RebalancePhase::Balanced } else { RebalancePhase::Blocked };
                 Rebalance { phase, ..running }
             }
-            (RebalanceChange::Finish { .. }, _) => return Reply::Refused(Refusal::Conflict),
+            (RebalanceChange::Finish { .. }, _) => return Err(Refusal::Conflict),
         };
         self.rebalance.insert((), record);
-        Reply::Done
+        Ok(())
     }
 }

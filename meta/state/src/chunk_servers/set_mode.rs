@@ -1,6 +1,6 @@
 //! Labels, drains, maintains and retires chunk servers. [`mooseng_meta_maintenance::repair`] acts on the resulting records.
 
-use crate::command::{ModeChange, Reply};
+use crate::command::ModeChange;
 use crate::{ChunkServerRecord, Maintenance, ServerMode, State};
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::namespace::Refusal;
@@ -9,22 +9,18 @@ use mooseng_core::setting::Drain;
 /// Max servers with a record. Nearly all of them are retired.
 const MODES_MAX: usize = 100_000;
 
-pub(crate) fn change(state: &mut State, server: ServerId, change: ModeChange) -> Reply {
-    match changed_mode(state, server, change) {
-        Ok(mode) => {
-            state.disks.set_mode(server, mode);
-            if mode.is_retired {
-                state.disks.unregister(server);
-            }
-            if let ModeChange::Label(labels) = change
-                && let Some(record) = state.disks.get(server).cloned()
-            {
-                state.disks.chunk_servers.insert(server, ChunkServerRecord { labels, ..record });
-            }
-            Reply::Done
-        }
-        Err(refusal) => Reply::Refused(refusal),
+pub(crate) fn change(state: &mut State, server: ServerId, change: ModeChange) -> Result<(), Refusal> {
+    let mode = changed_mode(state, server, change)?;
+    state.disks.set_mode(server, mode);
+    if mode.is_retired {
+        state.disks.unregister(server);
     }
+    if let ModeChange::Label(labels) = change
+        && let Some(record) = state.disks.get(server).cloned()
+    {
+        state.disks.chunk_servers.insert(server, ChunkServerRecord { labels, ..record });
+    }
+    Ok(())
 }
 
 fn changed_mode(state: &State, server: ServerId, change: ModeChange) -> Result<ServerMode, Refusal> {

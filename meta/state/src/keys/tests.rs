@@ -52,7 +52,7 @@ fn define(state: &mut State, key: Option<&str>) -> FileClass {
     let stages = vec!["copies=2".parse().unwrap()];
     let key = key.map(|key| key.parse().unwrap());
     let definition = ClassDefinition { name: "shop".into(), stages, since: Since::Write, key };
-    assert_eq!(state.apply_classes(&crate::classes::ClassCommand::Define(definition)), Reply::Done);
+    assert_eq!(state.apply_classes(&crate::classes::ClassCommand::Define(definition)), Ok(()));
     state.classes.all().parse("shop").unwrap()
 }
 

@@ -2,7 +2,6 @@
 
 use super::plan::{EntryChange, Planned};
 use crate::apply::ApplyContext;
-use crate::command::Reply;
 use crate::{EntryKey, Inode, State, data, volumes};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::permission;
@@ -60,7 +59,7 @@ fn find_removable<'s>(
 /// Deletes orphans that no client has open according to the leader, with their extents. Ignores other inodes.
 /// Those in the trash are only hidden.
 /// An orphan with cuts, an intent or much to save for snapshots may be left to the next command.
-pub(crate) fn collect(state: &mut State, orphans: &[InodeId]) -> Reply {
+pub(crate) fn collect(state: &mut State, orphans: &[InodeId]) {
     let mut saving_left = state.data.deletable as usize;
     for inode in orphans {
         let deferred = state.data.deletable == 0 && state.data.cuts_in(*inode, 0, u64::MAX).next().is_some();
@@ -78,5 +77,4 @@ pub(crate) fn collect(state: &mut State, orphans: &[InodeId]) -> Reply {
             }
         }
     }
-    Reply::Done
 }

@@ -3,7 +3,6 @@
 use super::query::PAGE_RECORDS_MAX;
 use super::{TrashItem, TrashKey};
 use crate::apply::ApplyContext;
-use crate::command::Reply;
 use crate::namespace::unlink;
 use crate::store::field::keyed_records;
 use crate::{EntryKey, State, Trash, fields};
@@ -40,13 +39,13 @@ fields!(enum PurgeReason {
 fields!(struct EarlyPurge { time, reason });
 keyed_records! { 215 => EarlyPurge: (), }
 
-pub(crate) fn purge(state: &mut State, time: WallTime, items: &[TrashItem], reason: PurgeReason) -> Reply {
+pub(crate) fn purge(state: &mut State, time: WallTime, items: &[TrashItem], reason: PurgeReason) {
     let before = state.trash.total();
     let orphans = Vec::from_iter(items.iter().filter_map(|item| state.purge_item(*item)));
     if reason != PurgeReason::Expiry && state.trash.total() != before {
         state.trash.early_purge.insert((), EarlyPurge { time, reason });
     }
-    unlink::collect(state, &orphans)
+    unlink::collect(state, &orphans);
 }
 
 /// An operator's purge: the names of one page of a listing, or their inodes in one slot. For an unused directory, it is
