@@ -49,22 +49,17 @@ pub(super) struct VisibleExtents<'a> {
 }
 
 impl<'a> VisibleExtents<'a> {
-    pub(super) fn all(state: &'a State) -> Self {
-        Self::walk(state, state.data.extents.iter(), state.data.cuts.iter())
-    }
-
-    pub(super) fn from(state: &'a State, first: &ExtentKey) -> Self {
-        Self::walk(state, state.data.extents.iter_from(first), state.data.cuts.iter_from(first))
-    }
-
-    fn walk(state: &'a State, walk: Extents<'a>, mut cuts: Cuts<'a>) -> Self {
+    /// Starts at `first`, or at the first extent of all.
+    pub(super) fn new(data: &'a Data, first: Option<&ExtentKey>) -> Self {
+        let walk = data.extents.iter_starting(first);
+        let mut cuts = data.cuts.iter_starting(first);
         let cut = cuts.next();
-        Self { extents: &state.data.extents, walk, cuts, cut }
+        Self { extents: &data.extents, walk, cuts, cut }
     }
 }
 
 impl Iterator for VisibleExtents<'_> {
-    type Item = (ExtentKey, ExtentRecord);
+    type Item = (InodeId, FileExtent);
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
@@ -77,7 +72,7 @@ impl Iterator for VisibleExtents<'_> {
             }
             match self.cut {
                 Some((border, cut)) if cut.hides(*border, key) => self.walk = self.extents.iter_from(border),
-                _ => return Some((key, extent)),
+                _ => return Some((key.inode, extent.ending_at(key.end))),
             }
         }
     }

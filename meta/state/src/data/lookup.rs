@@ -308,20 +308,18 @@ impl State {
         offset: u64,
     ) -> impl Iterator<Item = (InodeId, FileExtent)> + '_ {
         let from = ExtentKey { inode, end: offset.saturating_add(1) };
-        VisibleExtents::from(self, &from).map(|(key, extent)| (key.inode, extent.ending_at(key.end)))
+        VisibleExtents::new(&self.data, Some(&from))
     }
 
     /// All visible extents.
     pub fn extents(&self) -> impl Iterator<Item = (InodeId, FileExtent)> + '_ {
-        VisibleExtents::all(self).map(|(key, extent)| (key.inode, extent.ending_at(key.end)))
+        VisibleExtents::new(&self.data, None)
     }
 
     /// The extents that overlap a range, in order.
     pub fn extents_in(&self, inode: InodeId, from: u64, to: u64) -> impl Iterator<Item = FileExtent> + '_ {
-        VisibleExtents::from(self, &ExtentKey { inode, end: from.saturating_add(1) })
-            .take_while(move |(key, _)| key.inode == inode)
-            .map(|(key, extent)| extent.ending_at(key.end))
-            .take_while(move |extent| extent.offset < to)
+        self.extents_from(inode, from)
+            .map_while(move |(file, extent)| (file == inode && extent.offset < to).then_some(extent))
     }
 
     /// Makes a slice live. The caller holds one reference until it calls [`Self::release`].
