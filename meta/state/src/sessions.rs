@@ -124,7 +124,7 @@ pub(crate) fn set_caching(state: &mut State, session: SessionId, caches: bool) -
 }
 
 /// Forgets a session's uncommitted slices: at most `pending_max`.
-fn forget_pending(state: &mut State, session: SessionId) {
+pub(crate) fn forget_pending(state: &mut State, session: SessionId) {
     let slices: Vec<SliceId> = state.data.pending_slices(session).collect();
     for slice in slices {
         probe!("a session ends with pending slices");

@@ -61,7 +61,7 @@ pub fn read(source: impl Read) -> Result<(ImageInfo, Vec<State>), BackupError> {
     let mut decoder = Decoder { source, hasher: blake3::Hasher::new() };
     let (info, mut refusal) = (decoder.header()?, None);
     let mut restorers =
-        Vec::from_iter((0..(info.terms.len() as u64).clamp(1, GROUPS_MAX)).map(|_| Restorer::new()));
+        Vec::from_iter((0..(info.terms.len() as u64).clamp(1, GROUPS_MAX)).map(|_| Restorer::default()));
     loop {
         let chunk = decoder.frame()?;
         if chunk.is_empty() {

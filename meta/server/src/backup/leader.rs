@@ -101,7 +101,7 @@ impl LeaderClient {
     }
 
     pub(crate) async fn read_state(&self, mut image: ImageDownload) -> Result<State, BackupError> {
-        let mut restorer = Restorer::new();
+        let mut restorer = Restorer::default();
         while !image.is_finished {
             let chunk = self.next_chunk(&mut image).await?;
             restorer.chunk(&chunk).map_err(|error| BackupError(error.to_string()))?;

@@ -42,10 +42,6 @@ impl GroupCopy {
         (self.state.backups.generation(), self.term, self.state.applied())
     }
 
-    fn is_of(&self, generation: u64, group: GroupId) -> bool {
-        self.state.backups.generation() == generation && self.state.layout.group() == group
-    }
-
     /// Is `other` of no use beside this copy?
     pub fn supersedes(&self, other: &Self) -> bool {
         self.state.layout.group() == other.state.layout.group()
@@ -125,7 +121,9 @@ pub fn regroup(mut copies: Vec<GroupCopy>, groups: Option<u16>, now: WallTime) -
 }
 
 fn newest(copies: &[GroupCopy], generation: u64, group: GroupId) -> Option<usize> {
-    copies.iter().position(|copy| copy.is_of(generation, group))
+    copies
+        .iter()
+        .position(|copy| copy.state.backups.generation() == generation && copy.state.layout.group() == group)
 }
 
 /// A transaction takes effect if its coordinator's newest copy has a commit record. An older copy may have an entry

@@ -35,9 +35,7 @@ impl State {
         let shared = |extent: &FileExtent| Some((extent.slice, self.shared_slice(inode, extent.slice)?));
         SourceRange { stored: extents.iter().filter_map(shared).collect(), extents }
     }
-}
 
-impl State {
     /// Like [`Self::source_range`], in any view. `None` if the view cannot share the file's slices.
     pub(crate) fn source_range_in(
         &self,

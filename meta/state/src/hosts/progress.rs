@@ -20,6 +20,7 @@ const SILENT: &str = "does not report to the leader";
 const UNTRUSTING: &str = "does not trust the new CA yet";
 const BEHIND: &str = "has not stored its new credential";
 
+#[derive(Default)]
 pub struct RotationProgress {
     /// A report counts for this long. A running member reports several times within it.
     window: Duration,
@@ -39,17 +40,7 @@ pub struct RotationProgress {
 
 impl RotationProgress {
     pub fn new(window: Duration) -> Self {
-        let (reports, master_keys, zero) = (BTreeMap::new(), BTreeMap::new(), Instant::ZERO);
-        Self {
-            window,
-            term: 0,
-            observed: zero,
-            listening: zero,
-            version: (0, zero),
-            changed: zero,
-            reports,
-            master_keys,
-        }
+        Self { window, ..Self::default() }
     }
 
     /// The leader calls this several times per window.

@@ -21,7 +21,7 @@ fn refuse<T>(reason: impl Into<String>) -> Result<T, ImageError> {
 
 /// Restores the state from a complete image.
 pub fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<State, ImageError> {
-    let mut restorer = Restorer::new();
+    let mut restorer = Restorer::default();
     for chunk in chunks {
         restorer.chunk(&chunk)?;
     }
@@ -39,10 +39,6 @@ pub struct Restorer {
 }
 
 impl Restorer {
-    pub fn new() -> Self {
-        Self::default()
-    }
-
     /// Adds the next chunk. After an error, all further chunks are refused.
     pub fn chunk(&mut self, chunk: &[u8]) -> Result<(), ImageError> {
         if self.refused {
@@ -114,11 +110,7 @@ impl Restorer {
                 self.hash = Some(reader.u128("hash")?);
                 Ok(())
             }
-            _ => unique(state.restore_record(table, reader)?),
+            _ => state.restore_record(table, reader)?.ok_or("record (duplicate key)"),
         }
     }
-}
-
-fn unique(is_new_key: bool) -> Result<(), &'static str> {
-    if is_new_key { Ok(()) } else { Err("record (duplicate key)") }
 }

@@ -269,7 +269,7 @@ fn invalid_images_are_refused_with_a_one_line_error() {
     let expected =
         format!("image refused: chunk 0: format 99, this build reads {FORMAT}: use the build that wrote it");
     assert_eq!(refusal(&newer), expected);
-    let mut restorer = Restorer::new();
+    let mut restorer = Restorer::default();
     assert!(restorer.chunk(b"garbage").is_err());
     assert!(restorer.chunk(&chunks[0]).is_err(), "chunks after an error are refused");
     assert!(restorer.finish().is_err());

@@ -5,7 +5,7 @@
 
 use crate::store::by_slot::Partitioned;
 use crate::store::summary::Summary;
-use crate::{SlotRecords, State, volumes};
+use crate::{SlotRecords, State, sessions, volumes};
 use mooseng_core::id::{SessionId, Slot};
 use mooseng_core::owner::OwnerUse;
 use mooseng_core::plant;
@@ -17,17 +17,9 @@ pub type SlotSet = BTreeSet<Slot>;
 pub const COUNTER_MAX: u64 = (1 << 44) - 1;
 
 impl State {
-    fn summary_of(&self, slots: &SlotSet) -> Summary {
-        slots.iter().map(|slot| self.slot_summary(Some(*slot))).sum()
-    }
-
-    pub fn records_in(&self, slots: &SlotSet) -> usize {
-        self.summary_of(slots).records
-    }
-
     /// The sum of the hashes of the slots' records.
     pub fn hash_of(&self, slots: &SlotSet) -> u128 {
-        self.summary_of(slots).hash
+        slots.iter().map(|slot| self.slot_summary(Some(*slot))).sum::<Summary>().hash
     }
 
     /// The sessions that have locks or pending slices in the slots, or that other regions know.
@@ -66,9 +58,7 @@ impl State {
             if !self.sessions.contains(session) {
                 self.locks.release(session);
                 self.end_in_volumes(session);
-                Vec::from_iter(self.data.pending_slices(session))
-                    .into_iter()
-                    .for_each(|slice| self.data.take_pending(slice));
+                sessions::forget_pending(self, session);
             }
         }
         self.data.adopt_inline_slices(&self.exports, slots);

@@ -227,7 +227,7 @@ fn staged_records_of_other_slots_are_dropped() {
     let outcome = MoveOutcome::Released { hash: stage(&mut target, departure.id, &edits), sessions: None };
     log(&mut target, SlotCommand::Finish(Departure { outcome, ..*departure }));
     conclude(&mut source, &mut target);
-    assert!(target.attr(files[0]).is_some() && target.records_in(&second) == 0);
+    assert!(target.attr(files[0]).is_some() && target.slot_records(&second).summary().records == 0);
     move_slots(&mut source, &mut target, &second);
     check(&target).unwrap();
 }

@@ -187,7 +187,7 @@ impl Volume<'_> {
             && let Some(node) = self.view().node(inode).filter(|node| node.kind == FileKind::Regular)
         {
             // No region may still have the bytes that a cache has not fetched. They become holes.
-            let is_partial = self.view().has_remote_bytes(inode);
+            let is_partial = self.state.first_remote_byte(inode).is_some();
             let path = if is_partial { partial_path(&path, place.name.as_bytes()) } else { path };
             return Ok(Some(Step::Fork { source: inode, copy: self.save_file(node, place, path)? }));
         }

@@ -5,6 +5,7 @@
 
 use super::change::context;
 use super::forward::{encode_op, encode_outcome};
+use super::locks::owner_of;
 use super::observe::Observation;
 use super::records::Table;
 use super::space::{Space, in_a_row};
@@ -243,7 +244,7 @@ impl Volume<'_> {
         let mut outcome = self.judge(member, call);
         let mut effects = Vec::new();
         if outcome.is_ok() && is_lock(call.op) {
-            let (region, session) = self.owner_of_locks(call.ctx.session);
+            let (region, session) = owner_of(self.region, call.ctx.session);
             if call.forwarded.is_none() {
                 self.track_session(session);
             }

@@ -67,10 +67,6 @@ impl View<'_> {
 }
 
 impl Volume<'_> {
-    pub(super) fn owner_of_locks(&self, session: SessionId) -> (RegionId, SessionId) {
-        owner_of(self.region, session)
-    }
-
     /// The id under which a session of any region holds its locks here.
     pub(super) fn local_session(
         &self,
@@ -134,7 +130,7 @@ impl Volume<'_> {
 
     /// The sessions of a region that hold locks, by their ids there.
     pub(super) fn lock_holders(&self, region: RegionId) -> BTreeSet<SessionId> {
-        let owners = self.lock_keys().into_iter().map(|key| self.owner_of_locks(key.session));
+        let owners = self.lock_keys().into_iter().map(|key| owner_of(self.region, key.session));
         owners.filter(|(of, _)| *of == region).map(|(_, session)| session).collect()
     }
 

@@ -35,10 +35,6 @@ impl View<'_> {
         SliceId::from_raw(self.number(Number::RemoteSlice)).filter(|slice| self.state.is_remote(*slice))
     }
 
-    pub(super) fn has_remote_bytes(self, file: InodeId) -> bool {
-        self.state.first_remote_byte(file).is_some()
-    }
-
     /// Surveys for those of the first unfilled spaces whose listed byte was overwritten or freed.
     pub(super) fn due_surveys(self, count_max: usize) -> Vec<Step> {
         let listed = self.scan::<(Space, u64)>(Table::Unfilled, &[], 0).take(count_max);
