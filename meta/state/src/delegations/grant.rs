@@ -4,7 +4,7 @@
 use super::{BatchTerms, Delegation, Tenure};
 use crate::apply::ApplyContext;
 use crate::exports::reach::may_use;
-use crate::{Delegations, MoveOutcome, Scalars, State, StateConfig, volumes};
+use crate::{Delegations, Scalars, State, StateConfig, volumes};
 use mooseng_core::delegation::{BUDGET_MAX, BatchLimits, Budget, DELEGATIONS_MAX, IdRange, RANGE_IDS_MAX};
 use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_core::namespace::{Access, InodeFlags};
@@ -76,10 +76,7 @@ impl State {
     pub(super) fn may_hold_more(&self, session: SessionId) -> bool {
         self.sessions.caches(session)
             && (self.delegations.tenure_record(session).count as usize) < DELEGATIONS_MAX
-            && self
-                .moves
-                .departure(&self.layout)
-                .is_none_or(|departure| departure.outcome != MoveOutcome::Pending)
+            && self.moves.pending(&self.layout).is_none()
     }
 
     /// The region in the ids of a directory's new inodes. `None` if its volume grants no more.

@@ -100,6 +100,11 @@ impl Moves {
         self.departure.get(&layout.group())
     }
 
+    /// The departure, while it is neither released nor aborted.
+    pub(crate) fn pending(&self, layout: &Layout) -> Option<&Departure> {
+        self.departure(layout).filter(|departure| departure.outcome == MoveOutcome::Pending)
+    }
+
     /// Is the slot paused for its release? A change of its records would abort the move.
     pub fn is_frozen(&self, layout: &Layout, slot: Slot) -> bool {
         self.departure(layout)
@@ -132,8 +137,6 @@ impl Moves {
 impl State {
     /// The departure with this id, if it has no outcome yet.
     pub fn pending_departure(&self, id: MoveId) -> Option<&Departure> {
-        self.moves
-            .departure(&self.layout)
-            .filter(|departure| departure.id == id && departure.outcome == MoveOutcome::Pending)
+        self.moves.pending(&self.layout).filter(|departure| departure.id == id)
     }
 }

@@ -163,11 +163,7 @@ impl Volume<'_> {
         ctx: &ApplyContext<'_>,
         op: &Op,
     ) -> Result<Outcome, Reply> {
-        let departure = self
-            .state
-            .moves
-            .departure(&self.state.layout)
-            .and_then(|departure| self.state.pending_departure(departure.id));
+        let departure = self.state.moves.pending(&self.state.layout);
         if departure.is_some_and(|departure| departure.epochs.contains_key(&self.id.slot())) {
             return Err(Reply::HasToWait);
         }
