@@ -101,6 +101,11 @@ impl Phase {
     pub fn is_resync(&self) -> bool {
         matches!(self, Self::Joining | Self::Loading { .. } | Self::Filling)
     }
+
+    /// Whether a member in this phase merges, acknowledges and supplies changes.
+    pub fn takes_part(&self) -> bool {
+        matches!(self, Self::Active | Self::Leaving)
+    }
 }
 
 /// Starts a member. The first one of a volume is active at once.

@@ -1,6 +1,6 @@
 //! Acknowledgements, the horizon, and the limits of the backlog.
 
-use crate::member::{Member, takes_part};
+use crate::member::Member;
 use crate::require;
 use mooseng_core::plant;
 use mooseng_core::time::Stamp;
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 impl Member {
     /// An acknowledgement counts only if all that it names is merged. Else it could overtake its maker's changes.
     pub(crate) fn acknowledge(&mut self, vectors: &BTreeMap<MemberId, Vector>) -> Result<(), VolumeError> {
-        require(takes_part(&self.phase), VolumeError::Busy)?;
+        require(self.phase.takes_part(), VolumeError::Busy)?;
         for (id, vector) in vectors {
             if let Some(enrolled) = self.roster.members.get_mut(id)
                 && plant!("ack-used-early", self.vector.covers(vector), true)
@@ -73,7 +73,7 @@ impl Member {
     }
 
     fn trims(&self) -> bool {
-        takes_part(&self.phase) && self.roster.peer(self.id).is_some()
+        self.phase.takes_part() && self.roster.peer(self.id).is_some()
     }
 
     /// A removed member's changes can arrive through any member that accepts batches from any removed one.

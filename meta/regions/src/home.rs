@@ -3,7 +3,7 @@
 //! They are those of Raft, with full members as voters. Gateways run the timers and carry the messages.
 
 use crate::log::COUNT_MAX;
-use crate::member::{Member, takes_part};
+use crate::member::Member;
 use crate::{check, refuse_unless, require};
 use mooseng_core::id::RegionId;
 use mooseng_core::time::WallTime;
@@ -34,7 +34,7 @@ impl Member {
     pub(crate) fn is_home(&self) -> bool {
         let epoch = self.position.epoch;
         let is_own = epoch.home == self.region && epoch == self.promised && !self.term.is_ended;
-        self.mode != Mode::Convergent && takes_part(&self.phase) && is_own
+        self.mode != Mode::Convergent && self.phase.takes_part() && is_own
     }
 
     /// A member whose candidate has lost follows the winner, also if that has a lower region number.
@@ -168,11 +168,11 @@ impl Member {
         if self.mode != Mode::Strong {
             return number;
         }
-        if !takes_part(&self.phase) {
+        if !self.phase.takes_part() {
             return 0;
         }
         let agreeing = |id: MemberId| {
-            let peer = heard.get(&id).filter(|peer| peer.volume == self.volume && takes_part(&peer.phase))?;
+            let peer = heard.get(&id).filter(|peer| peer.volume == self.volume && peer.phase.takes_part())?;
             self.log
                 .agrees(records, peer, MemberId::HOME)
                 .unwrap_or(peer.position.epoch == epoch)

@@ -1,6 +1,6 @@
 //! The change log: for each maker, its changes above the horizon. It is read in stamp order, which is causal.
 
-use crate::member::{Member, takes_part};
+use crate::member::Member;
 use crate::{check, malformed, refuse_unless, require};
 use mooseng_core::codec::Field;
 use mooseng_core::level::Level;
@@ -196,7 +196,7 @@ impl Member {
 
     /// Checks the sender of a batch, and follows its epoch.
     pub fn admit(&mut self, batch: &Batch) -> Result<(), VolumeError> {
-        require(takes_part(&self.phase), VolumeError::Busy)?;
+        require(self.phase.takes_part(), VolumeError::Busy)?;
         // A later home may have added the sender again.
         let is_judged = self.mode == Mode::Convergent || batch.epoch == self.position.epoch;
         let is_removed = is_judged && self.roster.removed.contains(&batch.sender);
@@ -312,7 +312,7 @@ impl Member {
     /// `NotMember` and `Diverged` make the puller resync, so a member that is merely behind gives neither.
     fn check_puller(&self, records: &dyn Records, puller: &Progress) -> Result<(), VolumeError> {
         require(puller.volume == self.volume, VolumeError::Unknown)?;
-        require(takes_part(&self.phase), VolumeError::Busy)?;
+        require(self.phase.takes_part(), VolumeError::Busy)?;
         require(puller.position.epoch <= self.position.epoch, VolumeError::NotHome)?;
         if self.roster.peer(puller.member).is_none() {
             let is_certain = self.vector.covers(&puller.vector)

@@ -250,7 +250,7 @@ impl Member {
             free_bytes: None,
             is_metadata_full: false,
             expects_metadata_space: false,
-            acknowledged: if takes_part(&self.phase) { acknowledged.collect() } else { BTreeMap::new() },
+            acknowledged: if self.phase.takes_part() { acknowledged.collect() } else { BTreeMap::new() },
         }
     }
 
@@ -282,9 +282,4 @@ impl Member {
     pub(crate) fn is_cache(&self) -> bool {
         self.limits.cache_bytes_max.is_some()
     }
-}
-
-/// Whether a member in this phase merges, acknowledges and supplies changes.
-pub(crate) fn takes_part(phase: &Phase) -> bool {
-    matches!(phase, Phase::Active | Phase::Leaving)
 }

@@ -29,7 +29,7 @@ use mooseng_meta_regions::Member;
 use mooseng_net::convert::SEQUENCE_RANGE_BITS;
 use mooseng_net::proto::namespace as proto;
 use mooseng_volume::{
-    Effect, Epoch, Forwarded, ForwardedCall, Mode, Origin, Pages, Phase, RequestId, Stored, VolumeError,
+    Effect, Epoch, Forwarded, ForwardedCall, Mode, Origin, Pages, RequestId, Stored, VolumeError,
 };
 use prost::Message;
 use std::collections::BTreeSet;
@@ -62,11 +62,6 @@ fn reply_key(request: RequestId) -> [u64; 3] {
 /// Each window has its own range of sequences, with its own low water mark.
 fn low_water_key(request: RequestId) -> [u64; 3] {
     reply_key(RequestId { sequence: request.sequence >> SEQUENCE_RANGE_BITS, ..request })
-}
-
-/// Can a reply still arrive without an operator's help?
-fn merges(member: &Member) -> bool {
-    matches!(member.phase, Phase::Active | Phase::Leaving)
 }
 
 fn payload_bytes(op: &Op) -> u64 {
@@ -260,7 +255,7 @@ impl Volume<'_> {
         let outcome = match self.view().reply(forwarded.request) {
             _ if availability == Availability::Waits => return Err(Reply::Forwarded),
             // The request stays until its client has given up, so that a repetition gets no other answer.
-            None if !merges(member) => return Err(Reply::AnswerGone),
+            None if !member.phase.takes_part() => return Err(Reply::AnswerGone),
             None if availability != Availability::Writes => return Err(Reply::Forwarded),
             None if self.view().has_dropped_locks(self.region, *known) => Err(Refusal::LocksLost),
             None | Some(Err(Refusal::Stale)) if self.is_on_removed_file(&op) => {
@@ -429,9 +424,9 @@ impl State {
     /// The calls that a gateway must take to the home.
     pub fn forwarded(&self, volume: VolumeId, limit: usize) -> Vec<Forwarded> {
         let view = self.view(volume);
-        let member = self
-            .volume_member(volume)
-            .filter(|member| merges(member) && !member.makes_changes() && member.mode != Mode::Convergent);
+        let member = self.volume_member(volume).filter(|member| {
+            member.phase.takes_part() && !member.makes_changes() && member.mode != Mode::Convergent
+        });
         let Some(Member { region, .. }) = member else { return Vec::new() };
         let round = view.round(region);
         let notice = |session: u64, sequence: u64, call: ForwardedCall| {
@@ -459,7 +454,7 @@ impl State {
         Some(match view.availability(&member) {
             Availability::Waits => false,
             Availability::Writes => true,
-            _ if !merges(&member) => true,
+            _ if !member.phase.takes_part() => true,
             _ => view.reply(RequestId { region: member.region, session, sequence }).is_some(),
         })
     }
@@ -474,7 +469,7 @@ impl State {
         let plan = Some(Box::new(Plan { recalled: view.cached_inodes_of(&op), ..Plan::default() }));
         let low_water = forwarded.low_water;
         let kind = CommandKind::Mutate { session, sequence, low_water, slot: op.slot(), op, caller, plan };
-        (merges(&self.volume_member(volume)?) && self.forward_stage(volume, session, sequence)?)
+        (self.volume_member(volume)?.phase.takes_part() && self.forward_stage(volume, session, sequence)?)
             .then_some(kind)
     }
 

@@ -22,7 +22,7 @@ use mooseng_core::id::{IdKind, InodeId, RegionId, SessionId, VolumeId};
 use mooseng_core::limit;
 use mooseng_core::namespace::{FileKind, Op};
 use mooseng_meta_regions::Member;
-use mooseng_volume::{Attribute, ByteRange, Mode, Node, Phase, TreeEdit, VolumeError};
+use mooseng_volume::{Attribute, ByteRange, Mode, Node, TreeEdit, VolumeError};
 use std::collections::{BTreeSet, VecDeque};
 
 /// A piece takes no further item beyond this length. No item has 128 KiB.
@@ -146,10 +146,7 @@ impl VolumeImage {
         if member.limits.cache_bytes_max.is_some() {
             return Err(VolumeError::Refused("a cache cannot be the source of a resync".into()));
         }
-        if view.has_steps()
-            || state.is_unfilled(volume)
-            || !matches!(member.phase, Phase::Active | Phase::Leaving)
-        {
+        if view.has_steps() || state.is_unfilled(volume) || !member.phase.takes_part() {
             return Err(VolumeError::Busy);
         }
         let header = Header { member: member.shared(), history: view.history(&member) };

@@ -12,7 +12,7 @@ use mooseng_core::extent::COMMIT_EXTENTS_MAX;
 use mooseng_core::id::InodeId;
 use mooseng_core::plant;
 use mooseng_meta_regions::{Member, Verdict};
-use mooseng_volume::{Batch, Change, Effect, FileWrite, MemberId, Payload, Phase, Version, VolumeError};
+use mooseng_volume::{Batch, Change, Effect, FileWrite, MemberId, Payload, Version, VolumeError};
 use std::collections::BTreeSet;
 
 /// An entry merges no further change once the merge rules have read this many records.
@@ -29,7 +29,7 @@ impl Volume<'_> {
         payload: &Payload,
         slices: &NewSlices,
     ) -> Result<(), VolumeError> {
-        if !matches!(member.phase, Phase::Active | Phase::Leaving) {
+        if !member.phase.takes_part() {
             return Err(VolumeError::Busy);
         }
         self.hold_payload(payload, slices)?;

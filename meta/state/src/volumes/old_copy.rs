@@ -80,7 +80,7 @@ impl Volume<'_> {
     }
 
     pub(super) fn revert(&mut self, member: &mut Member) -> Result<(), VolumeError> {
-        if matches!(member.phase, Phase::Active | Phase::Leaving) {
+        if member.phase.takes_part() {
             return Ok(());
         }
         if !self.view().has_whole_copy(member) {
