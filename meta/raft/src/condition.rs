@@ -5,7 +5,7 @@
 
 use crate::Members;
 use mooseng_core::id::ServerId;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_net::proto::raft::ServerCondition;
 use std::collections::BTreeMap;
@@ -54,14 +54,7 @@ pub struct Conditions {
 }
 
 /// The table that a server shares with its groups.
-#[derive(Clone, Default)]
-pub struct SharedConditions(Arc<Mutex<Conditions>>);
-
-impl SharedConditions {
-    pub fn lock(&self) -> MutexGuard<'_, Conditions> {
-        self.0.lock()
-    }
-}
+pub type SharedConditions = Arc<Mutex<Conditions>>;
 
 impl Conditions {
     pub fn own(&self) -> ServerCondition {

@@ -7,7 +7,7 @@
 //! Safety does not depend on this. A quiescent replica only delays elections, and a quiescent leader has no lease.
 
 use mooseng_core::id::{GroupId, ServerId};
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,14 +47,7 @@ pub struct PresenceTable {
 }
 
 /// The table that a server shares with its groups.
-#[derive(Clone, Default)]
-pub struct SharedPresence(Arc<Mutex<PresenceTable>>);
-
-impl SharedPresence {
-    pub fn lock(&self) -> MutexGuard<'_, PresenceTable> {
-        self.0.lock()
-    }
-}
+pub type SharedPresence = Arc<Mutex<PresenceTable>>;
 
 impl PresenceTable {
     /// Records the state of a local replica. Returns whether it may quiesce.

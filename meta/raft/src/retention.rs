@@ -12,7 +12,7 @@ use crate::replica::CommittedEntry;
 use futures::channel::oneshot;
 use mooseng_core::id::GroupId;
 use mooseng_core::identity::Principal;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -84,18 +84,7 @@ struct LogReader {
     positions: BTreeMap<GroupId, u64>,
 }
 
-#[derive(Clone, Default)]
-pub struct SharedRetention(Arc<Mutex<Retention>>);
-
-impl SharedRetention {
-    pub fn new(config: RetentionConfig) -> Self {
-        Self(Arc::new(Mutex::new(Retention { config, ..Retention::default() })))
-    }
-
-    pub fn lock(&self) -> MutexGuard<'_, Retention> {
-        self.0.lock()
-    }
-}
+pub type SharedRetention = Arc<Mutex<Retention>>;
 
 /// The memory that an entry takes, in a queue that may be half empty.
 pub fn entry_memory(entry: &CommittedEntry) -> u64 {
@@ -124,6 +113,10 @@ pub fn page(
 }
 
 impl Retention {
+    pub fn shared(config: RetentionConfig) -> SharedRetention {
+        Arc::new(Mutex::new(Self { config, ..Self::default() }))
+    }
+
     /// Records that a reader has the entries up to these positions, and needs the later ones.
     pub fn hear(&mut self, reader: &Principal, positions: &[(GroupId, u64)], now: Instant) {
         if self.readers.len() >= READERS_MAX && !self.readers.contains_key(reader) {

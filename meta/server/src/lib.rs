@@ -62,7 +62,7 @@ use mooseng_core::sync::Mutex;
 use mooseng_meta_raft::condition::SharedConditions;
 use mooseng_meta_raft::disk_space::DiskUsage;
 use mooseng_meta_raft::quiescence::SharedPresence;
-use mooseng_meta_raft::retention::SharedRetention;
+use mooseng_meta_raft::retention::{Retention, SharedRetention};
 use mooseng_meta_service::leases::LeaseBudget;
 use mooseng_net::proto::admin::AdminHandler;
 use mooseng_net::proto::audit::AuditChainsHandler;
@@ -195,7 +195,7 @@ impl MetaServer {
             },
             lease_budget: Arc::new(LeaseBudget::new(config.files.leases_max)),
             conditions: SharedConditions::default(),
-            retention: SharedRetention::new(config.retention),
+            retention: Retention::shared(config.retention),
             metalogger_state: metaloggers::MetaloggerState::new(env),
             couriers: groups::Couriers::default(),
             disk: Arc::default(),
