@@ -31,6 +31,21 @@ impl SpaceLevel {
     pub fn inodes(self, free: u64) -> u64 {
         if self == Self::Enough { free / INODE_BYTES } else { 0 }
     }
+
+    /// Updates the level. While `writing`, a partial snapshot uses the reserve, so the level changes only to
+    /// or from `Full`. Returning to `Enough` requires an eighth more than the reserve.
+    pub fn update(&mut self, free: u64, reserve: &DiskReserve, writing: bool) -> Self {
+        let reserved = reserve.bytes();
+        let wanted = if *self == Self::Enough { reserved } else { reserved.saturating_add(reserved / 8) };
+        *self = match *self {
+            _ if free < reserve.segment => Self::Full,
+            Self::Full if free < wanted => Self::NearlyFull,
+            level if writing => level,
+            _ if free < wanted => Self::NearlyFull,
+            _ => Self::Enough,
+        };
+        *self
+    }
 }
 
 /// The latest measurement of a server's disk. Unlimited until the first one.
@@ -120,34 +135,6 @@ impl DiskReserve {
     }
 }
 
-/// Tracks a disk's space level, with hysteresis.
-#[derive(Debug, Default)]
-pub struct SpaceGauge {
-    level: SpaceLevel,
-}
-
-impl SpaceGauge {
-    pub fn level(&self) -> SpaceLevel {
-        self.level
-    }
-
-    /// Updates the level. While `writing`, a partial snapshot uses the reserve, so the level changes only to
-    /// or from `Full`. Returning to `Enough` requires an eighth more than the reserve.
-    pub fn update(&mut self, free: u64, reserve: &DiskReserve, writing: bool) -> SpaceLevel {
-        let reserved = reserve.bytes();
-        let wanted =
-            if self.level == SpaceLevel::Enough { reserved } else { reserved.saturating_add(reserved / 8) };
-        self.level = match self.level {
-            _ if free < reserve.segment => SpaceLevel::Full,
-            SpaceLevel::Full if free < wanted => SpaceLevel::NearlyFull,
-            level if writing => level,
-            _ if free < wanted => SpaceLevel::NearlyFull,
-            _ => SpaceLevel::Enough,
-        };
-        self.level
-    }
-}
-
 /// Schedules one group's snapshots while its disk is nearly full.
 ///
 /// Removals free no space before the next snapshot. With growth refused, the log may never get long enough for one.
@@ -215,8 +202,8 @@ mod tests {
 
     #[test]
     fn the_level_has_hysteresis() {
-        let mut gauge = SpaceGauge::default();
-        let mut update = |free| gauge.update(free, &RESERVE, false);
+        let mut level = SpaceLevel::default();
+        let mut update = |free| level.update(free, &RESERVE, false);
         let levels = [1_100, 1_099, 1_100, 1_236, 1_237].map(&mut update);
         assert_eq!(levels, [Enough, NearlyFull, NearlyFull, NearlyFull, Enough]);
         assert_eq!([99, 100, 1_236, 1_237].map(&mut update), [Full, NearlyFull, NearlyFull, Enough]);
@@ -224,11 +211,11 @@ mod tests {
 
     #[test]
     fn a_snapshot_may_use_the_reserve() {
-        let mut gauge = SpaceGauge::default();
-        assert_eq!(gauge.update(300, &RESERVE, true), Enough);
-        assert_eq!(gauge.update(99, &RESERVE, true), Full, "no segment fits");
-        assert_eq!(gauge.update(2_000, &RESERVE, true), Full, "unchanged during a snapshot");
-        assert_eq!(gauge.update(2_000, &RESERVE, false), Enough);
+        let mut level = SpaceLevel::default();
+        assert_eq!(level.update(300, &RESERVE, true), Enough);
+        assert_eq!(level.update(99, &RESERVE, true), Full, "no segment fits");
+        assert_eq!(level.update(2_000, &RESERVE, true), Full, "unchanged during a snapshot");
+        assert_eq!(level.update(2_000, &RESERVE, false), Enough);
     }
 
     /// Whether a group whose snapshot takes 100 s attempts another one.

@@ -295,7 +295,7 @@ impl<M: StateMachine> RaftGroup<M> {
             is_disk_stalled: self.is_disk_stalled(),
             is_journal_full: self.is_journal_full(),
             is_changing_voters: self.replica.is_changing_voters(),
-            space_level: self.space.level(),
+            space_level: self.space.level,
             loads,
             heard: self.peers.last_heard(self.replica.members()),
             successors: self.successors(),

@@ -2,7 +2,7 @@
 //! voters.
 
 use super::RaftGroup;
-use crate::disk_space::{DiskReserve, DiskUsage, SpaceGauge, SpaceLevel, majority_has_space};
+use crate::disk_space::{DiskReserve, DiskUsage, SpaceLevel, majority_has_space};
 use crate::machine::StateMachine;
 use mooseng_core::event::Event;
 use mooseng_core::{plant, probe};
@@ -14,7 +14,7 @@ const SHORTAGE_PINNED_BYTES_MAX: u64 = 16 << 20;
 pub(super) struct GroupSpace {
     pub(super) disk: Arc<DiskUsage>,
     segment_bytes: u64,
-    gauge: SpaceGauge,
+    pub(super) level: SpaceLevel,
     /// No majority of the voters has free space.
     is_majority_short: bool,
     /// The local disk has space for a long journal between snapshots.
@@ -23,21 +23,17 @@ pub(super) struct GroupSpace {
 
 impl GroupSpace {
     pub(super) fn new(disk: Arc<DiskUsage>, segment_bytes: u64) -> Self {
-        Self { disk, segment_bytes, gauge: SpaceGauge::default(), is_majority_short: false, spacious: false }
-    }
-
-    pub(super) fn level(&self) -> SpaceLevel {
-        self.gauge.level()
+        Self { disk, segment_bytes, level: SpaceLevel::default(), is_majority_short: false, spacious: false }
     }
 
     /// Is the local disk full or nearly full?
     pub(super) fn is_full(&self) -> bool {
-        self.level() != SpaceLevel::Enough
+        self.level != SpaceLevel::Enough
     }
 
     /// Max journal bytes that the group may pin while idle. The reserve counts them, so they can keep it from growing.
     pub(super) fn idle_pinned_bytes_max(&self) -> u64 {
-        match self.level() {
+        match self.level {
             SpaceLevel::Enough => u64::MAX,
             SpaceLevel::NearlyFull => SHORTAGE_PINNED_BYTES_MAX,
             // Only freeing a segment helps now, and deletions need the rest of the journal.
@@ -72,7 +68,7 @@ impl<M: StateMachine> RaftGroup<M> {
         let free_bytes = self.space.disk.free();
         self.space.spacious = reserve.allow_long_journal(free_bytes);
         let writing = self.snapshots.is_writing();
-        let full = self.space.gauge.update(free_bytes, &reserve, writing) != SpaceLevel::Enough;
+        let full = self.space.level.update(free_bytes, &reserve, writing) != SpaceLevel::Enough;
         if full != before {
             let (group, replica) = (self.replica.group(), self.replica.id());
             self.env.note(Event::DiskSpace {

@@ -7,7 +7,7 @@ use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_meta_raft::Members;
 use mooseng_meta_raft::ambiguity::{Inquiry, InquiryAnswer, InquiryResult, LogEnd, ReplicaHealth};
-use mooseng_meta_raft::disk_space::{DiskReserve, SpaceGauge, SpaceLevel, majority_has_space};
+use mooseng_meta_raft::disk_space::{DiskReserve, SpaceLevel, majority_has_space};
 use mooseng_meta_raft::driver::inquire;
 use mooseng_meta_raft::hash_vote::{HashReport, HashVerdict, HashVote};
 use mooseng_meta_raft::inbox::{Inbox, Lane};
@@ -135,16 +135,16 @@ fn recent_hashes(rng: &mut ChaCha8Rng) -> Checked {
 
 fn disk_space(rng: &mut ChaCha8Rng) -> Checked {
     use SpaceLevel::{Enough, Full, NearlyFull};
-    let mut gauge = SpaceGauge::default();
+    let mut level = SpaceLevel::default();
     for _ in 0..30 {
         let reserve = DiskReserve { segment: 8, snapshot: rng.below(20), journal: rng.below(10) };
-        let (before, free, is_writing) = (gauge.level(), rng.below(60), one_in(rng, 3));
+        let (before, free, is_writing) = (level, rng.below(60), one_in(rng, 3));
         let reserved = reserve.segment + reserve.snapshot * 9 / 8 + reserve.journal;
         let needed = if before == Enough { reserved } else { reserved * 9 / 8 };
         let measured =
             [Full, NearlyFull, Enough][usize::from(free >= reserve.segment) + usize::from(free >= needed)];
         let is_frozen = is_writing && (measured == Enough || (measured != Full && before != Full));
-        same("level", gauge.update(free, &reserve, is_writing), if is_frozen { before } else { measured })?;
+        same("level", level.update(free, &reserve, is_writing), if is_frozen { before } else { measured })?;
         same("long journal", reserve.allow_long_journal(free), free >= 2 * reserved)?;
     }
     let (spacious, short) = (rng.below(4) as usize, rng.below(4) as usize);
