@@ -19,7 +19,7 @@ pub use federation::{
 };
 pub use member::{
     Ballot, Batch, Lag, LocalLimits, MEMBERS_MAX, MemberStatus, Mode, NewMember, Peer, Phase, Progress,
-    Settings, TreeSize, VolumeError, VolumeKey,
+    Settings, TreeSize, VolumeError, VolumeKey, malformed, require,
 };
 pub use peer::{Heartbeat, Joiner, Order, OrderReply, PeerCall, PeerReply, PeerRequest};
 pub use request::{

@@ -275,3 +275,12 @@ fields!(enum VolumeError {
     12 => NoSpace,
     13 => Erased(inner),
 });
+
+pub fn malformed(what: &str) -> VolumeError {
+    VolumeError::Malformed(what.to_owned())
+}
+
+/// Checks a part of what another region has sent.
+pub fn require(condition: bool, what: &str) -> Result<(), VolumeError> {
+    if condition { Ok(()) } else { Err(malformed(what)) }
+}

@@ -35,7 +35,7 @@ pub use unfinished::{is_unfinished, resume};
 pub use validation::validate;
 
 use mooseng_core::id::{RegionId, VolumeId};
-use mooseng_volume::{Change, TreeEdit, VolumeError, VolumeStore};
+use mooseng_volume::{Change, TreeEdit, VolumeError, VolumeStore, malformed, require};
 use pass::Pass;
 use std::collections::BTreeMap;
 
@@ -72,12 +72,4 @@ pub fn record(store: &mut dyn VolumeStore, context: &Context<'_>, change: &Chang
 /// The caller must then [`resume`] it while it [`is_unfinished`].
 pub fn merge(store: &mut dyn VolumeStore, context: &Context<'_>, change: &Change) -> Result<Merged> {
     Pass::new(store, context)?.apply(change)
-}
-
-fn malformed(what: &str) -> VolumeError {
-    VolumeError::Malformed(what.to_owned())
-}
-
-fn require(condition: bool, what: &str) -> Result<()> {
-    if condition { Ok(()) } else { Err(malformed(what)) }
 }

@@ -14,7 +14,7 @@ mod tests;
 pub use log::Verdict;
 pub use member::Member;
 
-use mooseng_volume::VolumeError;
+use mooseng_volume::{VolumeError, malformed};
 
 fn require(condition: bool, error: VolumeError) -> Result<(), VolumeError> {
     if condition { Ok(()) } else { Err(error) }
@@ -26,8 +26,4 @@ fn refuse_unless(condition: bool, reason: &str) -> Result<(), VolumeError> {
 
 fn check(condition: bool, field: &str) -> Result<(), VolumeError> {
     if condition { Ok(()) } else { Err(malformed(field)) }
-}
-
-fn malformed(field: &str) -> VolumeError {
-    VolumeError::Malformed(field.to_owned())
 }

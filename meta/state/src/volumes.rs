@@ -68,7 +68,9 @@ use mooseng_core::id::{InodeId, RegionId, VolumeId};
 use mooseng_core::limit;
 use mooseng_core::time::WallTime;
 use mooseng_meta_regions::Member;
-use mooseng_volume::{Change, Federation, MemberStatus, Mode, Phase, Records, VolumeError};
+use mooseng_volume::{
+    Change, Federation, MemberStatus, Mode, Phase, Records, VolumeError, malformed, require,
+};
 use queue::Step;
 use records::Number;
 use std::collections::VecDeque;
@@ -167,14 +169,6 @@ impl View<'_> {
     fn is_inside(self, inode: InodeId) -> bool {
         inode.volume() == Some(self.id) && (inode.counter() > 1 || inode == self.id.root())
     }
-}
-
-fn malformed(what: &str) -> VolumeError {
-    VolumeError::Malformed(what.to_owned())
-}
-
-fn require(condition: bool, otherwise: &str) -> Result<(), VolumeError> {
-    if condition { Ok(()) } else { Err(malformed(otherwise)) }
 }
 
 /// Ends the merges of a member whose input is malformed.
