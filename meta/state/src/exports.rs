@@ -155,8 +155,10 @@ impl State {
     }
 
     pub fn export_copy(&self, session: SessionId) -> Option<ExportCopy> {
+        let key = self.sessions.owner(session)?;
+        let record = self.exports.records.get(&key)?.clone();
         Some(ExportCopy {
-            export: self.exports.records.keyed(self.sessions.owner(session)?)?,
+            export: Keyed { key, record },
             keys: *self.exports.keys()?,
             map_index: self.applied(),
         })

@@ -61,6 +61,7 @@ pub(crate) use locks::is_foreign;
 pub(crate) use orphans::before_collection;
 pub(crate) use query::query;
 pub(crate) use records::RecordPart;
+pub(crate) use space::joined;
 
 use crate::store::subject::subject;
 use crate::{BySlot, SmallTable, State, StateTable};

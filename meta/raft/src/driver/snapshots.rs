@@ -369,8 +369,8 @@ impl<M: StateMachine> RaftGroup<M> {
         };
         self.snapshots.writers += 1;
         self.env.spawn("snapshot fetched", async move {
-            let result = job.run().await;
-            job.report(result);
+            let result = Box::new(job.run().await);
+            let _ = job.inbox.put(Lane::Report, Input::Fetched { index: job.manifest.index, result });
         });
     }
 
@@ -457,12 +457,6 @@ struct FetchJob<M: StateMachine> {
 }
 
 impl<M: StateMachine> FetchJob<M> {
-    fn report(&self, result: Result<FetchedSnapshot<M::State>, String>) {
-        let _ = self
-            .inbox
-            .put(Lane::Report, Input::Fetched { index: self.manifest.index, result: Box::new(result) });
-    }
-
     async fn run(&self) -> Result<FetchedSnapshot<M::State>, String> {
         let Manifest { group, index, term, .. } = self.manifest;
         let meta = self.manifest.meta.clone();

@@ -138,11 +138,7 @@ impl Data {
     pub(crate) fn pending_slices(&self, session: SessionId) -> impl Iterator<Item = SliceId> + '_ {
         let first = SliceId::from_raw(1).map(|first| (session, first));
         let from = first.map(|first| self.pending_of.iter_from(&first));
-        from.into_iter()
-            .flatten()
-            .map(|((of, slice), ())| (*of, *slice))
-            .take_while(move |(of, _)| *of == session)
-            .map(|(_, slice)| slice)
+        from.into_iter().flatten().map_while(move |((of, slice), ())| (*of == session).then_some(*slice))
     }
 
     /// Removes a slice from its session's pending slices.

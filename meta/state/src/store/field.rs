@@ -21,12 +21,6 @@ impl<R: StateRecord> Field for Keyed<R> {
     }
 }
 
-impl<R: StateRecord> crate::StateTable<R> {
-    pub(crate) fn keyed(&self, key: R::Key) -> Option<Keyed<R>> {
-        self.get(&key).cloned().map(|record| Keyed { key, record })
-    }
-}
-
 impl<R: StateRecord<Key: SlotKey>> BySlot<crate::StateTable<R>> {
     pub(crate) fn keyed(&self, key: R::Key) -> Option<Keyed<R>> {
         self.get(&key).cloned().map(|record| Keyed { key, record })

@@ -1,6 +1,7 @@
 //! Lists what has changed between two snapshots, without a visit to what has not.
 
 use super::{UndoKey, Verdict};
+use crate::volumes::joined;
 use crate::{State, Undo, fields};
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{InodeId, Slot};
@@ -65,13 +66,7 @@ impl State {
         layers.retain(|key| key.until < new);
         let saved = self.undo.pieces(inode, &layers, 0..common).filter(|piece| piece.file != Some(inode));
         let mut changed = saved.map(|piece| piece.range).chain((common < size).then_some(common..size));
-        let mut ranges: Vec<Range<u64>> = Vec::new();
-        for range in changed.by_ref().take(limit.max(1)) {
-            match ranges.last_mut() {
-                Some(last) if last.end == range.start => last.end = range.end,
-                _ => ranges.push(range),
-            }
-        }
+        let mut ranges = joined(changed.by_ref().take(limit.max(1)));
         if let (Some(last), Some(_)) = (ranges.last_mut(), changed.next()) {
             last.end = size;
         }

@@ -98,7 +98,7 @@ pub(super) fn gaps(range: Range<u64>, covered: impl IntoIterator<Item = Range<u6
 }
 
 /// Joins the sorted ranges that overlap or touch.
-pub(super) fn joined(ranges: impl IntoIterator<Item = Range<u64>>) -> Vec<Range<u64>> {
+pub(crate) fn joined(ranges: impl IntoIterator<Item = Range<u64>>) -> Vec<Range<u64>> {
     let mut joined: Vec<Range<u64>> = Vec::new();
     for range in ranges {
         match joined.last_mut() {
