@@ -128,10 +128,9 @@ impl Chains {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::State;
-    use crate::StateConfig;
     use crate::command::Reply;
     use crate::image::{image, restore};
+    use crate::{State, StateConfig};
 
     fn report(state: &mut State, name: usize, day: i64, position: u64, is_broken: bool) -> Reply {
         let round = RoundHash { feed: 1, position, hash: [7; 32] };

@@ -1,10 +1,9 @@
 //! Cluster-wide settings, which `mooseng config ls` changes. A setting that is not set has no record, and each server then
 //! follows its own configuration.
 
-use crate::State;
 use crate::store::field::keyed_records;
 use crate::store::subject::subject;
-use crate::{SmallTable, fields};
+use crate::{SmallTable, State, fields};
 use mooseng_core::label::Label;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::schedule::PointSchedule;

@@ -9,12 +9,10 @@ use crate::store::subject::{SlotSubject, Subject, assert_distinct};
 use crate::store::subjects::subjects;
 use crate::store::summary::Summary;
 use crate::{
-    AnswerKey, EntryKey, EntryLookup, Inode, Reader, Shortage, SlotSet, StateConfig, TableVisitor, fields,
-};
-use crate::{
-    Backups, Chains, Data, Delegations, Disks, Exports, Hosts, Keys, LastMoves, Layout, Locks, Moves,
-    NamedClasses, Namespace, OwnerQuotas, Payer, Quotas, Sessions, Settings, Snapshots, Transactions, Trash,
-    Undo, Volumes, hierarchy,
+    AnswerKey, Backups, Chains, Data, Delegations, Disks, EntryKey, EntryLookup, Exports, Hosts, Inode, Keys,
+    LastMoves, Layout, Locks, Moves, NamedClasses, Namespace, OwnerQuotas, Payer, Quotas, Reader, Sessions,
+    Settings, Shortage, SlotSet, Snapshots, StateConfig, TableVisitor, Transactions, Trash, Undo, Volumes,
+    fields, hierarchy,
 };
 use mooseng_core::age::ClockHistory;
 use mooseng_core::codec::{COUNT_MAX, Field};

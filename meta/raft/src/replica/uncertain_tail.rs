@@ -6,9 +6,8 @@ use mooseng_core::id::ReplicaId;
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
 use protobuf::Message as _;
-use raft::GetEntriesContext;
-use raft::ProgressTracker;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
+use raft::{GetEntriesContext, ProgressTracker};
 
 /// Max bytes of unapplied entries to scan for membership changes.
 const UNAPPLIED_BYTES_MAX: u64 = 1 << 20;

@@ -7,8 +7,7 @@
 //! The skipped slice IDs count as forgotten, so their parts are deleted once the operator has confirmed the generation.
 
 use crate::store::field::keyed_records;
-use crate::{Backups, fields};
-use crate::{State, hosts};
+use crate::{Backups, State, fields, hosts};
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::id::{ReplicaId, SessionId};
 use mooseng_core::plant;

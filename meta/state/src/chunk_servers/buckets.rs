@@ -71,10 +71,9 @@ impl Disks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::State;
-    use crate::StateConfig;
     use crate::command::{ClassCommand, CommandKind, ModeChange, Reply};
     use crate::fixtures::apply_next;
+    use crate::{State, StateConfig};
     use mooseng_core::label::DiskKind;
 
     #[test]

@@ -1,10 +1,9 @@
 //! What the operator has ordered for a chunk server: a drain, maintenance, or its retirement. A server in normal
 //! service has no record. A retired server keeps its record for good, so that its number is never used again.
 
-use crate::fields;
 use crate::hosts::HostRecord;
 use crate::store::field::keyed_records;
-use crate::{Disks, Scalars};
+use crate::{Disks, Scalars, fields};
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::id::ServerId;
 use mooseng_core::setting::Drain;

@@ -1,10 +1,9 @@
 //! A disk's replicated record: its chunk server, rack and kind. Liveness and free space come from heartbeats and
 //! are only in the leader's memory.
 
-use crate::fields;
 use crate::hosts::chunk_process;
 use crate::store::field::keyed_records;
-use crate::{Disks, SmallTable, State};
+use crate::{Disks, SmallTable, State, fields};
 use mooseng_core::id::ServerId;
 use mooseng_core::label::{DiskKind, Labels};
 

@@ -15,8 +15,7 @@ use super::extent_table::{ExtentTable, Extents};
 use crate::store::by_slot::SlotWalk;
 use crate::store::field::keyed_records;
 use crate::store::tree::Walk;
-use crate::{Backups, Data, fields};
-use crate::{ExtentKey, ExtentRecord, State, StateTable};
+use crate::{Backups, Data, ExtentKey, ExtentRecord, State, StateTable, fields};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::FileExtent;
 use mooseng_core::{plant, probe};
@@ -236,8 +235,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::StateConfig;
-    use crate::{Reader, StateRecord};
+    use crate::{Reader, StateConfig, StateRecord};
 
     #[test]
     fn a_merged_cut_covers_both_ranges() {

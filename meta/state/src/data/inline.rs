@@ -7,8 +7,7 @@
 use super::recent::FileChange;
 use crate::store::field::keyed_records;
 use crate::volumes::is_held_file;
-use crate::{Backups, Data, Exports, Scalars, SliceMark, SlotSet, fields};
-use crate::{ExtentKey, ExtentRecord, State};
+use crate::{Backups, Data, Exports, ExtentKey, ExtentRecord, Scalars, SliceMark, SlotSet, State, fields};
 use bytes::Bytes;
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::extent::INLINE_BYTES_MAX;

@@ -3,9 +3,8 @@
 //! A user's name ends with the broker's, as in `reader/anna.sso`. So a broker cannot take the name of another's user.
 
 use super::{Grant, HostRefusal};
-use crate::fields;
 use crate::store::field::keyed_records;
-use crate::{Hosts, State};
+use crate::{Hosts, State, fields};
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::identity::{Principal, Role, Roles};
 use mooseng_core::plant;

@@ -13,9 +13,8 @@
 //! there, whichever server leads.
 
 use super::{AuthorityRecord, HostRefusal, Stage};
-use crate::fields;
 use crate::store::field::keyed_records;
-use crate::{Hosts, State};
+use crate::{Hosts, State, fields};
 use bytes::Bytes;
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::env::Authority;

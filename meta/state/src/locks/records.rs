@@ -1,11 +1,10 @@
 //! File locks: one record per locked range, sorted by inode and owner. `apply` decides which locks are
 //! granted; this module stores them and counts them per session.
 
-use crate::StateTable;
 use crate::store::by_slot::{BySlot, Partitioned};
 use crate::store::field::keyed_records;
 use crate::store::tree::Tree;
-use crate::{Locks, fields};
+use crate::{Locks, StateTable, fields};
 use mooseng_core::id::{InodeId, SessionId, Slot};
 use mooseng_core::namespace::{FileLock, HeldRange, LockKind, LockOwner, LockRange, set_range};
 use std::ops::Deref;

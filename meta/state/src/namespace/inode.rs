@@ -3,8 +3,7 @@
 use crate::Field;
 use crate::store::record::{Reader, Sink, StateRecord};
 use mooseng_core::class::FileClass;
-use mooseng_core::history::Retention;
-use mooseng_core::history::SnapshotNumber;
+use mooseng_core::history::{Retention, SnapshotNumber};
 use mooseng_core::id::InodeId;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::rules::effects::MODE_MASK;

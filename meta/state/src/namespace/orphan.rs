@@ -1,9 +1,8 @@
 //! Orphans: unlinked inodes that a client may still have open. Only the leader tracks open files, so it
 //! decides when to collect an orphan.
 
-use crate::State;
-use crate::fields;
 use crate::store::field::keyed_records;
+use crate::{State, fields};
 use mooseng_core::id::InodeId;
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,8 +1,7 @@
 //! Extended attributes: one record for each, in the order of inodes and names.
 
-use crate::fields;
 use crate::store::field::keyed_records;
-use crate::{Namespace, State};
+use crate::{Namespace, State, fields};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::effects::{XATTR_FREE_BYTES, charged_kib, check_xattr};
 use mooseng_core::namespace::{Op, XATTR_VALUE_BYTES_MAX, XattrName};

@@ -120,10 +120,9 @@ impl Snapshots {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::State;
-    use crate::StateConfig;
     use crate::image::{image, restore};
     use crate::snapshots::{ROOT_SNAPSHOTS_MAX, SnapshotCommand};
+    use crate::{State, StateConfig};
 
     fn at(minutes: i64) -> WallTime {
         WallTime(minutes * 60_000_000_000)
