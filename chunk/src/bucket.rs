@@ -10,7 +10,7 @@ mod store;
 pub use identity::BucketIdentity;
 pub(crate) use service::BucketService;
 
-use crate::server::{ChunkServerConfig, lock};
+use crate::server::ChunkServerConfig;
 use mooseng_core::env::{Bucket, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::ServerId;
@@ -46,7 +46,7 @@ pub struct BucketList(Arc<Mutex<Vec<BucketConfig>>>);
 
 impl BucketList {
     pub fn set(&self, buckets: Vec<BucketConfig>) {
-        *lock(&self.0) = buckets;
+        *self.0.lock() = buckets;
     }
 }
 
@@ -57,10 +57,10 @@ pub(crate) struct Buckets(Mutex<BTreeMap<ServerId, Arc<BucketService>>>);
 impl Buckets {
     /// Opens the buckets that are new or have a new secret, and closes those that have left the list.
     pub(crate) fn follow(&self, env: &Env, process: &ChunkServerConfig, generation: &Arc<AtomicU64>) {
-        let mut wanted = lock(&process.buckets.0).clone();
+        let mut wanted = process.buckets.0.lock().clone();
         // This cluster would take the objects of another one for garbage.
         wanted.retain(|config| Some(config.identity.cluster) == process.rpc.cluster);
-        let mut open = lock(&self.0);
+        let mut open = self.0.lock();
         open.retain(|_, service| {
             wanted.iter().any(|new| Arc::ptr_eq(&new.bucket, &service.store.config.bucket))
         });
@@ -85,22 +85,22 @@ impl Buckets {
                 damaged: condition.damaged(now),
             }
         };
-        lock(&self.0).values().map(report).collect()
+        self.0.lock().values().map(report).collect()
     }
 
     /// Takes the keys for capabilities.
     pub(crate) fn on_reported(&self, reply: &ChunkHeartbeatReply, sent_at: Instant) {
-        for (bucket, service) in lock(&self.0).iter() {
+        for (bucket, service) in self.0.lock().iter() {
             if let Some(known) = reply.known.iter().find(|known| known.server == bucket.0) {
                 let keys = ServerKeys { keys: known.keys.clone(), ..reply.keys.clone().unwrap_or_default() };
-                lock(&service.keys).update(&keys, sent_at);
+                service.keys.lock().update(&keys, sent_at);
             }
         }
     }
 
     /// During an outage it fails at once, so that the caller tries another server.
     pub(crate) fn find(&self, bucket: ServerId, now: Instant) -> Result<Arc<BucketService>, Status> {
-        let Some(service) = lock(&self.0).get(&bucket).cloned() else {
+        let Some(service) = self.0.lock().get(&bucket).cloned() else {
             return Err(Status::new(
                 Code::NotHere,
                 format!("server: this one does not serve bucket {}", bucket.0),
@@ -121,7 +121,7 @@ async fn watch(env: Env, service: Weak<BucketService>) {
     let mut rules_due = env.clock().now();
     while let Some(service) = service.upgrade() {
         let store = &service.store;
-        lock(&service.pieces).expire(env.clock().now());
+        service.pieces.lock().expire(env.clock().now());
         if store.condition().needs_check(env.clock().now()) {
             // The condition has the result.
             let _ = store.check_identity().await;

@@ -33,7 +33,6 @@ use disks::{DiskPhase, Disks};
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, join};
 use mooseng_core::env::Env;
-use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_net::proto::chunk::ChunkHandler;
 use mooseng_net::proto::support::SupportHandler;
 use mooseng_net::proto::upgrade::ProcessHandler;
@@ -91,10 +90,6 @@ async fn start_and_serve(env: Env, mut config: ChunkServerConfig) -> Result<(), 
     let services = (ChunkHandler::new(service.clone()), (ProcessHandler::new(service), support));
     join(rpc::serve(env, listener, services, config.rpc, admission), process::ask_for_restart(&disks)).await;
     Ok(())
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 /// Whether the store has stopped permanently, which also halts its disk. Failing to open a file is not

@@ -16,14 +16,9 @@ pub use recorder::{Activity, Counter, Family, Recorder, SlotUse};
 pub use span::{CallHandle, CallSpan, Entered, Span};
 pub use trace::{Callee, Peer, ServerTimes, Stage, Trace, TraceId};
 
-use crate::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 /// Saturates after 584 years.
 pub fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

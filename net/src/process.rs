@@ -18,7 +18,7 @@ use futures::future::join_all;
 use gate::RestartGate;
 use mooseng_core::env::{Address, Env};
 use mooseng_core::level::{Level, LevelRange};
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +46,7 @@ pub struct ProcessConfig {
 impl ProcessConfig {
     /// The fields of a report that all servers have.
     pub fn describe(&self, request: DescribeProcessRequest, now: Instant) -> Result<ProcessReport, Status> {
-        let gate = &mut self.restart.lock().gate;
+        let gate = &mut self.restart.0.lock().gate;
         if request.survey.is_some_and(|survey| !gate.on_survey(order(survey), now)) {
             return Err(Status::new(Code::Unavailable, "a later survey has begun"));
         }
@@ -83,12 +83,8 @@ struct RestartState {
 }
 
 impl Restart {
-    fn lock(&self) -> MutexGuard<'_, RestartState> {
-        self.0.lock()
-    }
-
     fn change<T>(&self, change: impl FnOnce(&mut RestartGate) -> T) -> T {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let (result, waiters) = (change(&mut state.gate), std::mem::take(&mut state.waiters));
         drop(state);
         drop(waiters);
@@ -99,7 +95,7 @@ impl Restart {
         loop {
             let (waiter, changed) = oneshot::channel();
             {
-                let mut state = self.lock();
+                let mut state = self.0.lock();
                 if holds(&state.gate) {
                     return;
                 }
@@ -121,7 +117,7 @@ impl Restart {
     }
 
     pub fn is_requested(&self) -> bool {
-        self.lock().gate.next().is_some()
+        self.0.lock().gate.next().is_some()
     }
 
     /// Resolves when the leader has permitted the restart. The process must then stop at once.

@@ -7,7 +7,6 @@ use super::store::BucketStore;
 use crate::incoming::is_valid_run;
 use crate::keys::CapabilityKeys;
 use crate::server::content::ContentCheck;
-use crate::server::lock;
 use crate::server::service::{invalid, only_keeps_upload, outcome_of, part, part_to_read};
 use bytes::Bytes;
 use futures::lock::Mutex as TaskLock;
@@ -73,7 +72,7 @@ impl BucketService {
             return Err(invalid("index: a slice in a bucket has one part"));
         }
         if is_restricted(principal) {
-            lock(&self.keys).check(principal, (part.slice, right), capability, self.now())?;
+            self.keys.lock().check(principal, (part.slice, right), capability, self.now())?;
         }
         Ok(())
     }
@@ -88,7 +87,7 @@ impl BucketService {
         self.check(call, part, PartRight::Write, request.capability)?;
         let reply = |outcome: PartOutcome| PutPartReply { outcome: outcome.into(), ..Default::default() };
         if only_keeps_upload(&request, &body) {
-            lock(&self.pieces).keep(part.slice, self.now());
+            self.pieces.lock().keep(part.slice, self.now());
             return Ok(reply(PartOutcome::Done));
         }
         let sums = decode_checksums(&request.sums);
@@ -98,7 +97,7 @@ impl BucketService {
         if first_bad_leaf(part, u64::from(request.offset / LEAF_BYTES), &body, &sums).is_some() {
             return Ok(reply(PartOutcome::Mismatch));
         }
-        let added = lock(&self.pieces).add(part.slice, request.offset, body, sums, self.now());
+        let added = self.pieces.lock().add(part.slice, request.offset, body, sums, self.now());
         match added {
             Ok(()) if request.seal => {
                 self.seal(&call.claims()?.principal, part.slice, request).await.map(reply)
@@ -116,7 +115,7 @@ impl BucketService {
     ) -> Result<PartOutcome, Status> {
         let env = &self.store.env;
         let _turn = self.turn(slice).lock().await;
-        let Some((pieces, sums)) = lock(&self.pieces).take(slice, request.length) else {
+        let Some((pieces, sums)) = self.pieces.lock().take(slice, request.length) else {
             return Ok(PartOutcome::Incomplete);
         };
         let Ok(check) = ContentCheck::new(writer, request.cross_checksum, 0) else {

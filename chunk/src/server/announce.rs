@@ -3,7 +3,6 @@
 
 use super::disk_reporter::DiskReporter;
 use super::disks::{DiskPhase, Disks};
-use super::lock;
 use crate::presence::Presence;
 use futures::channel::oneshot;
 use futures::future::{OptionFuture, join, join_all};
@@ -158,7 +157,7 @@ impl Announcer {
             disks.extend(report.map(|report| DiskReport { condition: Some(condition), ..report }));
         }
         let generation = self.disks.generation.load(Ordering::Relaxed);
-        let earlier = |reporter: &DiskReporter| lock(&reporter.disk.revocations).earlier_than(generation);
+        let earlier = |reporter: &DiskReporter| reporter.disk.revocations.lock().earlier_than(generation);
         let heartbeat = ChunkHeartbeatRequest {
             process,
             disks,

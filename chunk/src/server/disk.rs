@@ -7,7 +7,7 @@ use super::rate::Rate;
 use super::repair_gate::RepairGate;
 use super::revocations::StoredRevocations;
 use super::uploads::Uploads;
-use super::{ChunkServerConfig, ChunkServerError, identity, lock, maintenance, scrub};
+use super::{ChunkServerConfig, ChunkServerError, identity, maintenance, scrub};
 use crate::keys::CapabilityKeys;
 use crate::rebuilt::RecentRebuilds;
 use mooseng_core::env::{Env, Progress};
@@ -117,14 +117,14 @@ impl ChunkShared {
     }
 
     pub(super) fn keys(&self) -> MutexGuard<'_, CapabilityKeys> {
-        lock(&self.keys)
+        self.keys.lock()
     }
 
     pub(super) fn rebuilt(&self) -> MutexGuard<'_, RecentRebuilds> {
-        lock(&self.rebuilt)
+        self.rebuilt.lock()
     }
 
     pub(super) fn write_error(&self) -> MutexGuard<'_, Option<String>> {
-        lock(&self.write_error)
+        self.write_error.lock()
     }
 }

@@ -1,6 +1,5 @@
 //! The machine on which one disk's store runs. A halt ends only the tasks of that disk, and its log lines name it.
 
-use super::lock;
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, Shared, select};
@@ -89,7 +88,7 @@ impl Machine for DiskMachine {
 
     fn halt(&self, reason: String) {
         plant!("failed-disk-stops-its-process", (), self.process.halt(reason.clone()));
-        let halt = lock(&self.halt).take();
+        let halt = self.halt.lock().take();
         if let Some(halt) = halt {
             // This machine holds a receiver.
             let _ = halt.send(reason);

@@ -1,8 +1,8 @@
 //! One open disk's part in registrations and heartbeats. Its I/O runs in tasks of that disk, so that the heartbeats of
 //! the process go on when it hangs.
 
+use super::ChunkShared;
 use super::revocations::StoredRevocations;
-use super::{ChunkShared, lock};
 use crate::presence::{Announcement, Presence};
 use futures::channel::oneshot;
 use mooseng_core::env::DiskSpace;
@@ -152,8 +152,8 @@ impl DiskReporter {
     /// Starts to store the generation and the revocations, unless the disk is still busy with an earlier round.
     pub(super) fn save(&mut self, request: &ChunkHeartbeatRequest, reply: &ChunkHeartbeatReply) {
         let disk = self.disk.clone();
-        lock(&disk.revocations).update(request, reply);
-        if self.measuring.is_some() || (disk.generation.is_saved() && lock(&disk.revocations).is_saved()) {
+        disk.revocations.lock().update(request, reply);
+        if self.measuring.is_some() || (disk.generation.is_saved() && disk.revocations.lock().is_saved()) {
             return;
         }
         let (done, saved) = oneshot::channel();

@@ -1,6 +1,6 @@
 //! The disks of a process, and what they share. Nothing here waits for a disk.
 
-use super::{ChunkServerConfig, ChunkShared, lock};
+use super::{ChunkServerConfig, ChunkShared};
 use crate::bucket::Buckets;
 use crate::shares::CallShares;
 use mooseng_core::env::Env;
@@ -100,7 +100,7 @@ impl Disks {
 
     /// Returns the earlier phase.
     pub(super) fn set(&self, server: ServerId, phase: DiskPhase) -> Option<DiskPhase> {
-        let mut phases = lock(&self.phases);
+        let mut phases = self.phases.lock();
         let earlier = phases.insert(server, phase);
         self.count.store(phases.len(), Ordering::Relaxed);
         earlier
@@ -108,7 +108,7 @@ impl Disks {
 
     /// Returns the last phase, so that a large store is not freed under the lock.
     pub(super) fn remove(&self, server: ServerId) -> Option<DiskPhase> {
-        let mut phases = lock(&self.phases);
+        let mut phases = self.phases.lock();
         let last = phases.remove(&server);
         self.count.store(phases.len(), Ordering::Relaxed);
         last
@@ -118,8 +118,8 @@ impl Disks {
     pub(super) fn begin_scan(&self, server: ServerId) -> bool {
         self.set(server, DiskPhase::Opening { percent: 0 });
         let now = self.env.clock().now();
-        let phases = lock(&self.phases);
-        let mut scans = lock(&self.scans);
+        let phases = self.phases.lock();
+        let mut scans = self.scans.lock();
         scans.retain(|disk, began| {
             now < *began + SCAN_TIME_MAX
                 && matches!(phases.get(disk), Some(DiskPhase::Opening { percent: 0 }))
@@ -132,11 +132,11 @@ impl Disks {
     }
 
     pub(super) fn phases(&self) -> BTreeMap<ServerId, DiskPhase> {
-        lock(&self.phases).clone()
+        self.phases.lock().clone()
     }
 
     pub(super) fn state(&self, server: ServerId) -> Option<DiskState> {
-        lock(&self.phases).get(&server).map(DiskPhase::state)
+        self.phases.lock().get(&server).map(DiskPhase::state)
     }
 
     pub(super) fn are_several(&self) -> bool {
@@ -148,12 +148,12 @@ impl Disks {
         if server != 0 || self.are_several() {
             return server;
         }
-        lock(&self.phases).keys().next().map_or(0, |only| only.0)
+        self.phases.lock().keys().next().map_or(0, |only| only.0)
     }
 
     /// Rejects requests for a disk that is elsewhere, such as one of the previous owner of this address.
     pub(super) fn find(&self, server: u64) -> Result<Arc<ChunkShared>, Status> {
-        let why = match lock(&self.phases).get(&ServerId(server)) {
+        let why = match self.phases.lock().get(&ServerId(server)) {
             Some(DiskPhase::Open(disk)) => return Ok(disk.clone()),
             Some(DiskPhase::Opening { .. }) => "is being opened",
             Some(DiskPhase::Stalled) => "hangs",

@@ -66,10 +66,6 @@ impl RepairGate {
         self.share.lock()
     }
 
-    fn queue(&self) -> mooseng_core::sync::MutexGuard<'_, Queue> {
-        self.queue.lock()
-    }
-
     pub(super) async fn lock(&self, part: PartId) -> MutexGuard<'_, ()> {
         self.locks[lock_number(part)].lock().await
     }
@@ -108,7 +104,7 @@ struct Waiter<'a> {
 
 impl<'a> Waiter<'a> {
     fn new(gate: &'a RepairGate, urgency: u32) -> Self {
-        let mut queue = gate.queue();
+        let mut queue = gate.queue.lock();
         queue.arrivals += 1;
         let key = (urgency, queue.arrivals);
         queue.waiters.insert(key, None);
@@ -121,7 +117,7 @@ impl<'a> Waiter<'a> {
 
     /// Returns the time of the next turn once this waiter is the first.
     fn poll_first(&self, context: &Context<'_>) -> Poll<Instant> {
-        let mut queue = self.gate.queue();
+        let mut queue = self.gate.queue.lock();
         if self.is_first(&queue) {
             return Poll::Ready(queue.paid_until.max(self.gate.share().pause_end()));
         }
@@ -131,7 +127,7 @@ impl<'a> Waiter<'a> {
 
     /// Takes the turn if it is due. The rebuild's size delays only the next turn, so any size can start at any rate.
     fn try_start(&self, now: Instant, bytes: u32) -> bool {
-        let mut queue = self.gate.queue();
+        let mut queue = self.gate.queue.lock();
         if !self.is_first(&queue) || queue.paid_until > now + BURST {
             return false;
         }
@@ -146,7 +142,7 @@ impl<'a> Waiter<'a> {
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        let mut queue = self.gate.queue();
+        let mut queue = self.gate.queue.lock();
         queue.waiters.remove(&self.key);
         let first = queue.waiters.values_mut().next().and_then(Option::take);
         drop(queue);

@@ -1,7 +1,6 @@
 //! Stores the list of revoked principals for the metadata servers. A restore takes them back to an older list, and the
 //! first heartbeats then bring this one.
 
-use super::lock;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::sync::Mutex;
@@ -46,9 +45,9 @@ impl StoredRevocations {
 
     /// If the disk is full, the next call stores the list.
     pub(super) async fn save(env: &Env, stored: &Mutex<Self>) {
-        let Some(bytes) = lock(stored).take_unsaved() else { return };
+        let Some(bytes) = stored.lock().take_unsaved() else { return };
         if SmallFile::REVOCATIONS.write(env, &bytes).await.is_err() {
-            lock(stored).is_dirty = true;
+            stored.lock().is_dirty = true;
         }
     }
 

@@ -3,8 +3,8 @@
 //! A call is refused at its deadline only if its disk or bucket has made no progress. A slow one gets more time.
 
 use super::disks::Disks;
+use super::relay;
 use super::service::ChunkService;
-use super::{lock, relay};
 use crate::bucket::BucketService;
 use crate::shares::CallShares;
 use bytes::Bytes;
@@ -93,7 +93,7 @@ impl DiskRouter {
         let disks = &*self.disks;
         let service = disks.buckets.find(bucket, disks.env.clock().now())?;
         let shares = self.shares_of(call)?;
-        if !lock(shares).admit(bucket, bytes) {
+        if !shares.lock().admit(bucket, bytes) {
             return Err(Status::overloaded("too many calls wait for this bucket"));
         }
         Ok(Some(BucketCall { service, disks, shares, bucket, bytes, time: CallTime::of(call, &disks.env) }))
@@ -104,7 +104,7 @@ impl DiskRouter {
         let service = ChunkService { server: disks.find(server)?, has_neighbours: disks.are_several() };
         let shares = self.shares_of(call)?;
         let shares = plant!("hung-disk-takes-all-calls", service.has_neighbours, false).then_some(shares);
-        if shares.is_some_and(|shares| !lock(shares).admit(service.server.config.server, bytes)) {
+        if shares.is_some_and(|shares| !shares.lock().admit(service.server.config.server, bytes)) {
             return Err(Status::overloaded("too many calls wait for this disk"));
         }
         Ok(DiskCall { service, shares, bytes, time: CallTime::of(call, &disks.env) })
@@ -142,7 +142,7 @@ impl DiskCall<'_> {
 impl Drop for DiskCall<'_> {
     fn drop(&mut self) {
         if let Some(shares) = self.shares {
-            lock(shares).release(self.service.server.config.server, self.bytes);
+            shares.lock().release(self.service.server.config.server, self.bytes);
         }
     }
 }
@@ -165,7 +165,7 @@ impl BucketCall<'_> {
 
 impl Drop for BucketCall<'_> {
     fn drop(&mut self) {
-        lock(self.shares).release(self.bucket, self.bytes);
+        self.shares.lock().release(self.bucket, self.bytes);
     }
 }
 

@@ -1,6 +1,5 @@
 //! How the owner of a process gives it disks. The daemon passes directories, and the simulator its own disks.
 
-use super::lock;
 use futures::future::BoxFuture;
 use mooseng_core::env::{Disk, async_trait};
 use mooseng_core::id::ServerId;
@@ -37,20 +36,20 @@ pub struct DiskList(Arc<Mutex<BTreeMap<ServerId, Arc<dyn DiskSource>>>>);
 impl DiskList {
     /// Adds a disk, or makes the server try a failed one again. An open disk stays as it is.
     pub fn insert(&self, server: ServerId, source: Arc<dyn DiskSource>) {
-        lock(&self.0).insert(server, source);
+        self.0.lock().insert(server, source);
     }
 
     /// Makes the server close a disk.
     pub fn remove(&self, server: ServerId) {
-        lock(&self.0).remove(&server);
+        self.0.lock().remove(&server);
     }
 
     pub fn numbers(&self) -> Vec<ServerId> {
-        lock(&self.0).keys().copied().collect()
+        self.0.lock().keys().copied().collect()
     }
 
     pub(super) fn get(&self, server: ServerId) -> Option<Arc<dyn DiskSource>> {
-        lock(&self.0).get(&server).cloned()
+        self.0.lock().get(&server).cloned()
     }
 }
 

@@ -10,7 +10,7 @@ use futures::lock::Mutex as AsyncMutex;
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::env::Env;
 use mooseng_core::id::PartId;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, share};
 use mooseng_storage::store::{PartUpload, Sealed};
@@ -87,12 +87,8 @@ impl Uploads {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<PartId, UploadSlot>> {
-        self.parts.lock()
-    }
-
     pub(super) fn len(&self) -> usize {
-        self.lock().len()
+        self.parts.lock().len()
     }
 
     /// Finds or starts the upload for a piece, if its sender has the share for that.
@@ -102,14 +98,13 @@ impl Uploads {
         piece: &UploadPiece,
         now: Instant,
     ) -> Result<Arc<AsyncMutex<UploadState>>, StoreError> {
-        let mut parts = self.lock();
+        let mut parts = self.parts.lock();
         let (holder, known) = parts.get(&part).map_or((piece.sender, 0), |slot| (slot.holder, slot.length));
         let length = known.max(u64::from(piece.offset) + piece.data.len() as u64);
         let used = parts.values().map(|slot| slot.length).sum();
         let own = parts.values().filter(|slot| slot.holder == holder).map(|slot| slot.length).sum();
-        if length - known
-            > plant!("unsealed-data-stay", share::left(own, used, self.unsealed_bytes_max), u64::MAX)
-        {
+        let left = share::left(own, used, self.unsealed_bytes_max);
+        if plant!("unsealed-data-stay", length - known > left, false) {
             return Err(StoreError::Busy("too many bytes in unfinished uploads"));
         }
         if let Some(slot) = parts.get_mut(&part) {
@@ -135,7 +130,7 @@ impl Uploads {
 
     /// Keeps an upload from expiring.
     pub(super) fn keep(&self, part: PartId, now: Instant) {
-        self.lock().entry(part).and_modify(|slot| slot.last_used = now);
+        self.parts.lock().entry(part).and_modify(|slot| slot.last_used = now);
     }
 
     /// Adds a run of bytes to the part's upload. Fails with `Conflict` if the run overlaps a different one.
@@ -210,7 +205,7 @@ impl Uploads {
         self.add_piece(&mut state, piece).await?;
         let Some(sums) = state.incoming.complete(length) else { return Ok(None) };
         state.closed = true;
-        self.lock().remove(&part);
+        self.parts.lock().remove(&part);
         let sealed = match state.file.take() {
             Some(file) => match check.of_file(env, &file, length).await {
                 Ok(content) => file.seal(part, content, length, sums).await?,
@@ -229,7 +224,7 @@ impl Uploads {
 
     fn check_buffered_bytes(&self) {
         // No upload starts while this lock is held.
-        let _parts = self.lock();
+        let _parts = self.parts.lock();
         // Every upload holds a clone of the counter, and returns its bytes before it drops that clone.
         if Arc::strong_count(&self.bytes) == 1 {
             fence(Ordering::Acquire);
@@ -240,7 +235,7 @@ impl Uploads {
     /// Discards uploads last used before `before`.
     pub(super) async fn expire(&self, before: Instant) -> Result<(), StoreError> {
         self.check_buffered_bytes();
-        let idle: Vec<_> = self.lock().extract_if(.., |_, slot| slot.last_used < before).collect();
+        let idle: Vec<_> = self.parts.lock().extract_if(.., |_, slot| slot.last_used < before).collect();
         for (_, slot) in idle {
             let mut state = slot.upload.lock().await;
             state.closed = true;

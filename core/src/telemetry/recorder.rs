@@ -1,7 +1,7 @@
 //! The measurements of one process, in bounded memory. An operation that never waits takes no lock here.
 
 use super::trace::TraceRecord;
-use super::{Histogram, SlowOperation, TraceId, lock, nanos};
+use super::{Histogram, SlowOperation, TraceId, nanos};
 use crate::id::{SLOTS, Slot};
 use crate::identity::Principal;
 use crate::sync::Mutex;
@@ -186,7 +186,7 @@ impl Recorder {
     }
 
     pub fn record_round_trip(&self, peer: &Principal, time: Duration) {
-        let mut round_trips = lock(&self.round_trips);
+        let mut round_trips = self.round_trips.lock();
         if let Some(shortest) = round_trips.get_mut(peer) {
             *shortest = time.min(*shortest);
         } else if round_trips.len() < PEERS_MAX {
@@ -203,7 +203,7 @@ impl Recorder {
         if record.operation.id.number == 0 {
             return None;
         }
-        let Traces { key_last, waiting, .. } = &mut *lock(&self.traces);
+        let Traces { key_last, waiting, .. } = &mut *self.traces.lock();
         *key_last += 1;
         waiting.insert(*key_last, record.clone());
         Some(*key_last)
@@ -221,7 +221,7 @@ impl Recorder {
             }
         }
         if let Some(key) = waiting {
-            let mut traces = lock(&self.traces);
+            let mut traces = self.traces.lock();
             traces.waiting.remove(&key);
             if operation.family == Family::Background {
                 traces.ended_background.push_front(record.clone());
@@ -236,7 +236,7 @@ impl Recorder {
     fn keep_if_slowest(&self, record: &TraceRecord, now: Instant) {
         let family = record.operation.family;
         let second = now.since(Instant::ZERO).as_secs();
-        let SlowHistory { added, entries } = &mut *lock(&self.slow);
+        let SlowHistory { added, entries } = &mut *self.slow.lock();
         let rivals =
             entries.iter().enumerate().filter(|(_, entry)| entry.family == family && entry.second == second);
         if rivals.clone().count() >= SLOWEST_MAX
@@ -269,7 +269,7 @@ impl Recorder {
                 && other.operation.inode == operation.inode
                 && (operation.family == Family::Request || other.operation.id < operation.id)
         };
-        let traces = lock(&self.traces);
+        let traces = self.traces.lock();
         let others: Vec<_> =
             traces.waiting.values().chain(&traces.ended_background).filter(may_wait_for).cloned().collect();
         drop(traces);
@@ -302,12 +302,12 @@ impl Recorder {
 
     /// The shortest round trip to each peer since the last call.
     pub fn take_round_trips(&self) -> BTreeMap<Principal, Duration> {
-        std::mem::take(&mut lock(&self.round_trips))
+        std::mem::take(&mut self.round_trips.lock())
     }
 
     /// The slow operations that have ended since `cursor`, which this advances. Each reader has its own.
     pub fn slow_since(&self, cursor: &mut u64) -> Vec<(Family, SlowOperation)> {
-        let history = lock(&self.slow);
+        let history = self.slow.lock();
         let read = std::mem::replace(cursor, history.added);
         let new = history.entries.iter().take_while(|entry| entry.number > read);
         new.map(|entry| (entry.family, entry.operation.clone())).collect()
@@ -315,7 +315,7 @@ impl Recorder {
 
     /// The oldest operations of a family that have waited for over a second.
     pub fn hanging(&self, family: Family, now: Instant) -> Vec<SlowOperation> {
-        let traces = lock(&self.traces);
+        let traces = self.traces.lock();
         let old =
             traces.waiting.values().take_while(|record| now.since(record.operation.start) >= HANGING_MIN);
         let oldest: Vec<_> =
@@ -325,7 +325,7 @@ impl Recorder {
     }
 
     pub fn activity(&self) -> Activity {
-        let traces = lock(&self.traces);
+        let traces = self.traces.lock();
         Activity {
             waiting: traces.waiting.len(),
             operations: self.number_last.load(Relaxed) + traces.key_last,

@@ -1,6 +1,6 @@
 //! What is known about one operation: the calls that it has made, and its time in each stage of a server.
 
-use super::{Family, lock};
+use super::Family;
 use crate::env::Address;
 use crate::id::InodeId;
 use crate::identity::Principal;
@@ -179,7 +179,7 @@ impl TraceRecord {
     }
 
     pub(super) fn begin_call(&self, callee: Callee, start: Instant) -> u64 {
-        let Progress { calls, calls_begun, .. } = &mut *lock(&self.progress);
+        let Progress { calls, calls_begun, .. } = &mut *self.progress.lock();
         if calls.len() >= CALLS_MAX
             && let Some(shortest) = (0..calls.len()).min_by_key(|at| calls[*at].end.since(calls[*at].start))
         {
@@ -201,17 +201,17 @@ impl TraceRecord {
     }
 
     pub(super) fn change_call(&self, number: u64, change: impl FnOnce(&mut CallRecord)) {
-        if let Some(call) = lock(&self.progress).calls.iter_mut().rfind(|call| call.number == number) {
+        if let Some(call) = self.progress.lock().calls.iter_mut().rfind(|call| call.number == number) {
             change(call);
         }
     }
 
     pub(super) fn calls(&self) -> Vec<CallRecord> {
-        lock(&self.progress).calls.clone()
+        self.progress.lock().calls.clone()
     }
 
     pub(super) fn times(&self, now: Instant) -> ServerTimes {
-        let mut progress = lock(&self.progress);
+        let mut progress = self.progress.lock();
         progress.advance(now);
         progress.times
     }
@@ -226,7 +226,7 @@ impl Trace {
     pub fn enter(&self, stage: Stage, env: &crate::env::Env) {
         assert!(Stage::OF_SERVER.contains(&stage), "only a caller measures {stage:?}");
         if let Some(record) = &self.0 {
-            let mut progress = lock(&record.progress);
+            let mut progress = record.progress.lock();
             progress.advance(env.clock().now());
             progress.stage = stage;
         }

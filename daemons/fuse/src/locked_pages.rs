@@ -3,7 +3,7 @@
 //! An invalidation blocks at such a page, and its request may wait for the recall, or hang. But the page has no valid
 //! data yet. So the recall can drop only the others, if a read that it has overtaken starts again.
 
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, LazyLock};
@@ -69,7 +69,7 @@ impl LockedPages {
     }
 
     fn add(self: &Arc<Self>, file: u64, request: Request) -> LockedPagesGuard {
-        let mut requests = self.lock();
+        let mut requests = self.0.lock();
         requests.last += 1;
         let key = (file, requests.last);
         requests.in_flight.insert(key, request);
@@ -80,7 +80,7 @@ impl LockedPages {
     pub(super) fn plan(&self, file: u64, now: Instant) -> DropPlan {
         let mut plan = DropPlan::default();
         let mut left_out = Vec::new();
-        for (_, request) in self.lock().in_flight.range_mut((file, 0)..=(file, u64::MAX)) {
+        for (_, request) in self.0.lock().in_flight.range_mut((file, 0)..=(file, u64::MAX)) {
             match request {
                 Request::Read { due, .. } if now < *due => plan.awaits_read = true,
                 Request::Read { pages, is_overtaken, .. } => {
@@ -102,23 +102,19 @@ impl LockedPages {
         plan.ranges.push((offset, 0));
         plan
     }
-
-    fn lock(&self) -> MutexGuard<'_, Requests> {
-        self.0.lock()
-    }
 }
 
 impl LockedPagesGuard {
     /// Ends a read. Returns false if it was overtaken. Otherwise later drops wait for its reply.
     pub(super) fn finish(self) -> bool {
-        let request = self.table.lock().in_flight.remove(&self.key);
+        let request = self.table.0.lock().in_flight.remove(&self.key);
         !matches!(request, Some(Request::Read { is_overtaken: true, .. }))
     }
 }
 
 impl Drop for LockedPagesGuard {
     fn drop(&mut self) {
-        self.table.lock().in_flight.remove(&self.key);
+        self.table.0.lock().in_flight.remove(&self.key);
     }
 }
 

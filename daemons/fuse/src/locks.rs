@@ -7,7 +7,7 @@ use super::adapter::{Adapter, MountRef};
 use fuser::{Errno, INodeNo, LockType, ReplyEmpty, ReplyLock, Request, RequestId};
 use mooseng_client::mount::{FsError, HandleId};
 use mooseng_core::namespace::{FileLock, HeldRange, LockOwner, LockRange, Refusal};
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -64,27 +64,24 @@ pub(super) struct LockCalls {
     handles: Mutex<BTreeMap<(u64, HandleId), Closing>>,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
-}
-
 impl LockCalls {
     pub(super) fn end_wait(&self, request: RequestId) {
-        locked(&self.waits).remove(&request);
+        self.waits.lock().remove(&request);
     }
 
     pub(super) fn flushed(&self, inode: INodeNo, handle: HandleId) {
-        locked(&self.handles)
+        self.handles
+            .lock()
             .entry((inode.0, handle))
             .and_modify(|state| *state = Closing::Flushed(Instant::now()));
     }
 
     pub(super) fn begin_release(&self, inode: INodeNo, handle: HandleId) {
-        locked(&self.handles).entry((inode.0, handle)).and_modify(|state| *state = Closing::Released);
+        self.handles.lock().entry((inode.0, handle)).and_modify(|state| *state = Closing::Released);
     }
 
     pub(super) fn end_release(&self, inode: INodeNo, handle: HandleId) {
-        locked(&self.handles).remove(&(inode.0, handle));
+        self.handles.lock().remove(&(inode.0, handle));
     }
 
     /// The file's other handles whose locks may be about to end.
@@ -94,7 +91,7 @@ impl LockCalls {
             Closing::Flushed(at) => at <= before && at.elapsed() < RELEASE_DELAY_MAX,
             Closing::Released => true,
         };
-        let handles = locked(&self.handles);
+        let handles = self.handles.lock();
         let of_file = handles.range((lock.inode.0, HandleId(0))..=(lock.inode.0, HandleId(u64::MAX)));
         of_file
             .filter(|((_, handle), state)| *handle != lock.handle && is_closing(**state))
@@ -143,7 +140,7 @@ impl Adapter {
             return reply.ok();
         }
         let calls = self.lock_calls.clone();
-        locked(&calls.handles).insert((inode.0, handle), Closing::Open);
+        calls.handles.lock().insert((inode.0, handle), Closing::Open);
         let work = move |mount: MountRef, _| {
             let calls = calls.clone();
             async move {
@@ -167,7 +164,7 @@ impl Adapter {
         let id = request.request_id();
         let calls = self.lock_calls.clone();
         let (sender, signalled) = oneshot::channel();
-        locked(&calls.waits).insert(id, sender);
+        calls.waits.lock().insert(id, sender);
         let interrupted = async {
             sleep(INTERRUPT_DELAY).await;
             let _ = signalled.await;

@@ -9,7 +9,7 @@ use super::page_drops::PendingDrop;
 use super::process::Process;
 use bytes::Bytes;
 use mooseng_client::cache::INVALIDATE_TIMEOUT;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock, Weak};
 use tokio::task::spawn_blocking;
@@ -31,13 +31,9 @@ struct Progress {
     directory: Mutex<Option<PendingDrop>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
-}
-
 pub(super) async fn expire(notifier: Arc<Notifier>, directories: Vec<StaleNames>) {
     let left = Arc::new(Mutex::new(directories));
-    while !lock(&left).is_empty() {
+    while !left.lock().is_empty() {
         let progress = Arc::new(Progress::default());
         let mut worker = {
             let notifier = notifier.clone();
@@ -60,9 +56,9 @@ fn execute(notifier: &Notifier, left: &Mutex<Vec<StaleNames>>, progress: &Weak<P
     progress.upgrade()?.thread.get_or_init(|| writer.thread());
     loop {
         let reported = progress.upgrade()?;
-        let StaleNames { directory, names } = lock(left).pop()?;
+        let StaleNames { directory, names } = left.lock().pop()?;
         let parent = directory.file;
-        *lock(&reported.directory) = Some(directory);
+        *reported.directory.lock() = Some(directory);
         drop(reported);
         for batch in names.chunks(BATCH_NAMES_MAX) {
             writer.names(parent, batch);

@@ -7,7 +7,7 @@ use super::locked_pages::{DropPlan, LockedPages};
 use super::notifier::Notifier;
 use super::process::Process;
 use fuser::INodeNo;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock, Weak};
@@ -39,27 +39,23 @@ pub(super) struct PendingDrop {
 impl PendingDrops {
     pub(super) fn begin(self: &Arc<Self>, file: INodeNo) -> PendingDrop {
         let new = || PendingFile { count: 0, since: Instant::now(), ended: watch::Sender::new(()) };
-        self.lock().entry(file.0).or_insert_with(new).count += 1;
+        self.0.lock().entry(file.0).or_insert_with(new).count += 1;
         PendingDrop { table: self.clone(), file }
     }
 
     /// Since when the file is pending, if it is.
     pub(super) fn since(&self, file: INodeNo) -> Option<Instant> {
-        self.lock().get(&file.0).map(|pending| pending.since)
+        self.0.lock().get(&file.0).map(|pending| pending.since)
     }
 
     /// Resolves once the drops that are in progress now have ended.
     pub(super) fn ended(&self, file: INodeNo) -> impl Future<Output = ()> + use<> {
-        let ended = self.lock().get(&file.0).map(|pending| pending.ended.subscribe());
+        let ended = self.0.lock().get(&file.0).map(|pending| pending.ended.subscribe());
         async move {
             if let Some(mut ended) = ended {
                 let _ = ended.changed().await;
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, PendingFile>> {
-        self.0.lock()
     }
 }
 
@@ -72,7 +68,7 @@ impl PendingDrop {
 
 impl Drop for PendingDrop {
     fn drop(&mut self) {
-        let mut files = self.table.lock();
+        let mut files = self.table.0.lock();
         let Some(pending) = files.get_mut(&self.file.0) else { return };
         pending.count -= 1;
         if pending.count == 0 {

@@ -6,7 +6,7 @@
 
 use super::inodes::Entry;
 use mooseng_core::id::InodeId;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
@@ -47,7 +47,7 @@ impl Paths {
 
     /// Records a name. If the table is full, `open_files` lists the files whose paths stay.
     pub(super) fn record(&self, entry: &Entry, inode: InodeId, open_files: impl FnOnce() -> Vec<InodeId>) {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         if table.entries.len() >= NAMES_MAX {
             table.prune(open_files());
         }
@@ -62,7 +62,7 @@ impl Paths {
         file: InodeId,
         open_files: impl FnOnce() -> Vec<InodeId>,
     ) {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         if table.entries.len() >= NAMES_MAX {
             table.prune(open_files());
         } else if table.listed.len() >= LISTED_MAX {
@@ -75,7 +75,7 @@ impl Paths {
 
     /// Records a rename or an exchange that has succeeded.
     pub(super) fn rename(&self, source: Entry, target: Entry, exchanges: bool) {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         table.insert_listed();
         let (moved, replaced) = (table.entries.remove(&source), table.entries.remove(&target));
         if let Some((inode, _)) = replaced.filter(|_| exchanges) {
@@ -88,7 +88,7 @@ impl Paths {
 
     /// The newest path of an inode, beginning with the mount point.
     pub(super) fn find(&self, mut inode: InodeId) -> Option<PathBuf> {
-        let (mut table, mut names) = (self.lock(), Vec::new());
+        let (mut table, mut names) = (self.table.lock(), Vec::new());
         table.insert_listed();
         while inode != self.root {
             if names.len() == DEPTH_MAX {
@@ -102,10 +102,6 @@ impl Paths {
         let mut path = self.point.clone();
         path.extend(names.into_iter().rev());
         Some(path)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock()
     }
 }
 
@@ -208,7 +204,7 @@ mod tests {
         let last = 2 * NAMES_MAX as u64;
         for raw in 10..=last {
             paths.record(&entry(5, &raw.to_string()), inode(raw), || vec![inode(3)]);
-            assert!(paths.lock().entries.len() <= NAMES_MAX);
+            assert!(paths.table.lock().entries.len() <= NAMES_MAX);
         }
         let expected = [Some("/mnt/db/open".into()), None, Some(PathBuf::from(format!("/mnt/many/{last}")))];
         assert_eq!([3, 4, last].map(|raw| paths.find(inode(raw))), expected);
@@ -231,7 +227,7 @@ mod tests {
         let (paths, last) = (paths_of(&[(1, "many", 2)]), 2 * LISTED_MAX as u64);
         for raw in 3..=last {
             paths.record_listed(entry(2, &raw.to_string()), inode(raw), || vec![inode(3)]);
-            let table = paths.lock();
+            let table = paths.table.lock();
             assert!(table.entries.len() == 1 && table.listed.len() <= LISTED_MAX);
         }
         let expected = [Some("/mnt/many/3".into()), None, Some(PathBuf::from(format!("/mnt/many/{last}")))];

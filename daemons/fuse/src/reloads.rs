@@ -6,7 +6,7 @@
 
 use super::locked_pages::pages_of;
 use mooseng_client::mount::AccessMode;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::ops::Range;
@@ -135,17 +135,13 @@ impl Reloads {
     }
 
     fn update<T>(&self, number: u64, change: impl FnOnce(&mut WatchedFile) -> T) -> T {
-        let mut files = self.lock();
+        let mut files = self.0.lock();
         let file = files.entry(number).or_default();
         let result = change(file);
         if file.handles + file.drops_running == 0 {
             files.remove(&number);
         }
         result
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, WatchedFile>> {
-        self.0.lock()
     }
 }
 
@@ -257,6 +253,6 @@ mod tests {
         });
         assert!(reloads.end_write(1, None, &(0..8)).is_some());
         reloads.release(1, 1);
-        assert!(reloads.lock().is_empty());
+        assert!(reloads.0.lock().is_empty());
     }
 }

@@ -19,7 +19,7 @@ use file::FileInner;
 use host::{Gate, unless_released};
 use mooseng_core::env::{self, Disk, DiskError, DiskSpace, OpenMode, async_trait};
 use mooseng_core::random::mix;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use rustix::fs::{FlockOperation, Mode, OFlags, fdatasync, flock, fstatvfs, fsync};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
@@ -63,22 +63,18 @@ struct Root {
 struct SyncFailures(Mutex<BTreeMap<u64, String>>);
 
 impl SyncFailures {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, String>> {
-        self.0.lock()
-    }
-
     /// Clears the failure for the inode of a newly created file or directory.
     fn clear(&self, inode: u64) {
-        self.lock().remove(&inode);
+        self.0.lock().remove(&inode);
     }
 
     /// Runs `sync`, unless an earlier sync of this inode failed.
     fn guard(&self, inode: u64, sync: impl FnOnce() -> rustix::io::Result<()>) -> Result<(), String> {
-        if let Some(what) = self.lock().get(&inode) {
+        if let Some(what) = self.0.lock().get(&inode) {
             return Err(format!("an earlier sync failed: {what}"));
         }
         sync().map_err(|error| {
-            self.lock().insert(inode, error.to_string());
+            self.0.lock().insert(inode, error.to_string());
             format!("sync failed: {error}")
         })
     }
@@ -411,13 +407,13 @@ mod tests {
             drop(disk.open("old", OpenMode::New).await.unwrap());
             let first = inode("old");
             disk.remove("old").await.unwrap();
-            root.failures.lock().extend((first..first + 100_000).map(|inode| (inode, "once".to_owned())));
+            root.failures.0.lock().extend((first..first + 100_000).map(|inode| (inode, "once".to_owned())));
             let file = disk.open("new", OpenMode::New).await.unwrap();
             assert_eq!(file.sync().await, Ok(()));
             disk.create_dir("made/within").await.unwrap();
             assert_eq!(disk.sync_dir("made").await, Ok(()));
             assert_eq!(disk.sync_dir("made/within").await, Ok(()));
-            root.failures.lock().insert(inode("new"), "once".to_owned());
+            root.failures.0.lock().insert(inode("new"), "once".to_owned());
             let again = disk.open("new", OpenMode::Existing).await.unwrap();
             assert!(again.sync().await.is_err(), "reopening does not clear the failure");
         });

@@ -4,7 +4,7 @@
 //! context switches instead of one.
 
 use futures::channel::oneshot;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use std::collections::VecDeque;
 use std::future::pending;
 use std::ops::Deref;
@@ -100,7 +100,7 @@ impl<T: Send + 'static> Drop for DroppedOn<T> {
 impl Drop for PoolCloseGuard {
     fn drop(&mut self) {
         let idle = {
-            let mut state = self.0.state();
+            let mut state = self.0.state.lock();
             state.closed = true;
             std::mem::take(&mut state.idle)
         };
@@ -109,15 +109,11 @@ impl Drop for PoolCloseGuard {
 }
 
 impl PoolShared {
-    fn state(&self) -> MutexGuard<'_, PoolState> {
-        lock(&self.state)
-    }
-
     /// Hands the job to an idle worker. Otherwise queues it, and starts a thread if the limit allows.
     fn submit(self: &Arc<Self>, job: Job) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(worker) = state.idle.pop() {
-            *lock(&worker.job) = Some(job);
+            *worker.job.lock() = Some(job);
             drop(state);
             worker.thread.unpark();
             return;
@@ -137,13 +133,13 @@ impl PoolShared {
 
     /// Leaves queued jobs to the existing threads. If there are none, runs them on the calling thread.
     fn on_spawn_failure(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.threads -= 1;
         while state.threads == 0 {
             let Some(job) = state.queue.pop_front() else { return };
             drop(state);
             job();
-            state = self.state();
+            state = self.state.lock();
         }
     }
 
@@ -156,7 +152,7 @@ impl PoolShared {
 
     /// Waits for the next job. `None` means that the thread must exit.
     fn next(&self, worker: &Arc<PoolWorker>) -> Option<Job> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(job) = state.queue.pop_front() {
             return Some(job);
         }
@@ -169,8 +165,8 @@ impl PoolShared {
         let until = Instant::now() + IDLE_MAX;
         loop {
             thread::park_timeout(until.saturating_duration_since(Instant::now()));
-            let mut state = self.state();
-            if let Some(job) = lock(&worker.job).take() {
+            let mut state = self.state.lock();
+            if let Some(job) = worker.job.lock().take() {
                 return Some(job);
             }
             if state.closed || Instant::now() >= until {
@@ -180,10 +176,6 @@ impl PoolShared {
             }
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 #[cfg(test)]
@@ -223,7 +215,7 @@ mod tests {
         for number in 0..1_000 {
             assert_eq!(block_on(pool.run(move || number)), number);
         }
-        assert_eq!(pool.0.0.state().threads, 3);
+        assert_eq!(pool.0.0.state.lock().threads, 3);
     }
 
     #[test]
@@ -261,6 +253,6 @@ mod tests {
         block_on(join_all((0..4).map(|_| pool.run(|| thread::sleep(Duration::from_millis(5))))));
         drop(pool);
         wait_until("all idle threads exit", || Arc::strong_count(&shared) == 1);
-        assert_eq!(shared.state().threads, 0);
+        assert_eq!(shared.state.lock().threads, 0);
     }
 }

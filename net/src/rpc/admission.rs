@@ -13,7 +13,7 @@ use super::route::MemberList;
 use futures::channel::oneshot;
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::identity::Claims;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe, share};
 use std::collections::BTreeMap;
@@ -72,7 +72,7 @@ impl Admission {
             };
             let connections = Load {
                 what: what[1],
-                value: pool.lock().slots.len() as u64,
+                value: pool.inner.lock().slots.len() as u64,
                 limit: pool.capacity.connections_max as u64,
             };
             [calls, connections]
@@ -143,10 +143,6 @@ impl SlotPool {
         Arc::new(Self { capacity, limits, inner: Mutex::default() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, AdmissionState> {
-        self.inner.lock()
-    }
-
     pub(super) fn capacity(&self) -> Capacity {
         self.capacity
     }
@@ -158,7 +154,7 @@ impl SlotPool {
         holder: Option<PrincipalId>,
         now: Instant,
     ) -> Option<ConnectionSlot> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.slots.len() >= self.capacity.connections_max {
             let is_starved = inner.refused.get(host).is_some_and(|since| now.since(*since) >= STARVED_AFTER);
             let idle = inner.slots.iter().filter(|(_, one)| now.since(one.admitted_at) >= EVICTION_AGE_MIN);
@@ -196,7 +192,7 @@ impl SlotPool {
 impl ConnectionSlot {
     /// Records when the connection became idle; `None`: it is busy.
     pub(super) fn idle(&self, since: Option<Instant>) {
-        if let Some(state) = self.pool.lock().slots.get_mut(&self.number) {
+        if let Some(state) = self.pool.inner.lock().slots.get_mut(&self.number) {
             state.idle_since = since;
         }
     }
@@ -204,7 +200,7 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        plant!("closed-connection-keeps-its-slot", self.pool.lock().slots.remove(&self.number), None);
+        plant!("closed-connection-keeps-its-slot", self.pool.inner.lock().slots.remove(&self.number), None);
     }
 }
 

@@ -4,7 +4,7 @@
 
 use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::event::Event;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -65,13 +65,9 @@ impl LogWindow {
 pub(super) struct PeerLog(Arc<Mutex<LogWindow>>);
 
 impl PeerLog {
-    fn lock(&self) -> MutexGuard<'_, LogWindow> {
-        self.0.lock()
-    }
-
     /// Logs a line about `peer`, subject to the rate limit.
     pub(super) fn log(&self, env: &Env, peer: &Address, line: String) {
-        let decision = self.lock().decide(peer, &line, env.clock().now());
+        let decision = self.0.lock().decide(peer, &line, env.clock().now());
         match decision {
             LogDecision::Log => env.note(Event::Note(line)),
             LogDecision::Suppress => {}
@@ -79,7 +75,7 @@ impl PeerLog {
                 let (own, peer_log) = (env.clone(), self.clone());
                 env.spawn("rpc log summary", async move {
                     sleep(&own, WINDOW).await;
-                    let summary = peer_log.lock().summary();
+                    let summary = peer_log.0.lock().summary();
                     own.note(Event::Note(summary));
                 });
             }

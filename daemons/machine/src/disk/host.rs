@@ -6,7 +6,7 @@
 use super::{RealDisk, Root};
 use crate::{StartError, removal};
 use futures::future::{BoxFuture, pending};
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use rustix::fs::{FlockOperation, flock};
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -28,15 +28,11 @@ struct GateState {
     has_neighbours: bool,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
-}
-
 impl Gate {
     /// Runs a job, unless the directory is released.
     pub(super) fn pass<T>(&self, directory: &File, job: impl FnOnce() -> T) -> Option<T> {
         {
-            let mut state = lock(&self.0);
+            let mut state = self.0.lock();
             if state.is_released {
                 return None;
             }
@@ -48,11 +44,11 @@ impl Gate {
     }
 
     pub(super) fn has_neighbours(&self) -> bool {
-        lock(&self.0).has_neighbours
+        self.0.lock().has_neighbours
     }
 
     fn change(&self, directory: &File, change: impl FnOnce(&mut GateState)) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         change(&mut state);
         if state.is_released && state.running == 0 {
             // Otherwise the lock ends with the descriptor.
@@ -75,7 +71,7 @@ impl Root {
     }
 
     fn is_releasing(&self) -> bool {
-        let state = lock(&self.gate.0);
+        let state = self.gate.0.lock();
         state.is_released && state.running > 0
     }
 }
@@ -105,8 +101,8 @@ impl HostDisks {
         }
         let disk = RealDisk::open_within(path, RELEASE_MAX)?;
         let guard = ReleaseOnDrop(disk.root.clone().expect("an opened disk has a directory"));
-        lock(&guard.0.gate.0).has_neighbours = true;
-        lock(&self.0).push((path.to_owned(), Arc::downgrade(&guard.0)));
+        guard.0.gate.0.lock().has_neighbours = true;
+        self.0.lock().push((path.to_owned(), Arc::downgrade(&guard.0)));
         let removed = removal::watch(path, names);
         let detached = async move {
             let _guard = guard;
@@ -126,7 +122,7 @@ impl HostDisks {
     }
 
     fn roots(&self) -> Vec<(PathBuf, Arc<Root>)> {
-        let mut roots = lock(&self.0);
+        let mut roots = self.0.lock();
         roots.retain(|(_, root)| root.strong_count() > 0);
         roots.iter().filter_map(|(path, root)| Some((path.clone(), root.upgrade()?))).collect()
     }

@@ -2,7 +2,7 @@
 //! longer than reading a frame into existing memory.
 
 use bytes::BytesMut;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use std::sync::Arc;
 
 /// 1 MiB of data, plus space for the header.
@@ -17,13 +17,9 @@ const BUFFERS_MAX: usize = 16;
 pub(super) struct Buffers(Arc<Mutex<Vec<BytesMut>>>);
 
 impl Buffers {
-    fn lock(&self) -> MutexGuard<'_, Vec<BytesMut>> {
-        self.0.lock()
-    }
-
     /// An empty buffer of at least [`BUFFER_BYTES`].
     pub(super) fn take(&self) -> BytesMut {
-        let mut buffers = self.lock();
+        let mut buffers = self.0.lock();
         let free = buffers.iter_mut().rposition(|buffer| buffer.try_reclaim(BUFFER_BYTES));
         if let Some(free) = free {
             return buffers.remove(free);
@@ -34,7 +30,7 @@ impl Buffers {
 
     /// Returns a buffer to the pool. It becomes reusable once the frame read into it is dropped.
     pub(super) fn release(&self, buffer: BytesMut) {
-        let mut buffers = self.lock();
+        let mut buffers = self.0.lock();
         if buffers.len() == BUFFERS_MAX {
             drop(buffers.remove(0));
         }
@@ -65,13 +61,13 @@ mod tests {
         drop(first);
         assert_eq!(read(&buffers, 3).as_ptr(), address);
         assert!(second.iter().all(|byte| *byte == 2));
-        assert_eq!(buffers.lock().len(), 2);
+        assert_eq!(buffers.0.lock().len(), 2);
     }
 
     #[test]
     fn pool_size_is_bounded() {
         let buffers = Buffers::default();
         let frames: Vec<Bytes> = (0..BUFFERS_MAX + 3).map(|_| read(&buffers, 1)).collect();
-        assert_eq!((frames.len(), buffers.lock().len()), (BUFFERS_MAX + 3, BUFFERS_MAX));
+        assert_eq!((frames.len(), buffers.0.lock().len()), (BUFFERS_MAX + 3, BUFFERS_MAX));
     }
 }
