@@ -7,7 +7,7 @@ use mooseng_client::data::blocks::{self, BlockTable};
 use mooseng_core::blocks::{BlockLayout, Codec as Compression};
 use mooseng_core::checksum;
 use mooseng_core::env::Authority;
-use mooseng_core::erasure::{Codec, codec};
+use mooseng_core::erasure::codec;
 use mooseng_core::id::{PartId, SliceId, Slot};
 use mooseng_core::random::{Rng, stream};
 use mooseng_machine::X509;

@@ -2,7 +2,7 @@
 //! reconstructs the data. No I/O.
 
 use mooseng_core::class::StorageClass;
-use mooseng_core::erasure::{Codec, Layout, PartsMissing, codec};
+use mooseng_core::erasure::{Layout, PartsMissing, codec};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The source parts of one rebuild, and which of them have failed.

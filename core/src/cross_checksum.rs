@@ -17,7 +17,7 @@
 
 use crate::class::{SLICE_BYTES_MAX, StorageClass};
 use crate::erasure::fingerprint::{FINGERPRINT_BYTES, Fingerprinter, WINDOW_BYTES};
-use crate::erasure::{Codec, Layout, codec};
+use crate::erasure::{Layout, codec};
 use crate::plant;
 use bytes::Bytes;
 use std::ops::Range;

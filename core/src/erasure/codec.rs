@@ -3,23 +3,6 @@
 use super::kernel::Kernel;
 use super::matrix::{Row, generator, invert, product};
 
-/// An erasure codec. Data parts shorter than the parity parts are implicitly zero-padded.
-pub trait Codec: Send + Sync {
-    /// Fills the parity parts. The caller gives them one length, at least that of every data part.
-    fn encode(&self, data: &[&[u8]], parity: &mut [Vec<u8>]);
-
-    /// Rebuilds the `wanted` parts, `length` bytes each, from any K present ones.
-    ///
-    /// `parts` has one entry per part of the class. Present parts are at most `length` bytes long and are not
-    /// modified.
-    fn reconstruct(
-        &self,
-        parts: &mut [Option<Vec<u8>>],
-        wanted: &[u8],
-        length: usize,
-    ) -> Result<(), PartsMissing>;
-}
-
 /// Too few parts remain to rebuild the slice.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{present} parts are left and {needed} are needed")]
@@ -29,23 +12,29 @@ pub struct PartsMissing {
 }
 
 /// The codec for `data` and `parity` parts.
-pub fn codec(data: u8, parity: u8) -> impl Codec + use<> {
+pub fn codec(data: u8, parity: u8) -> Codec {
     let data = usize::from(data);
-    ReedSolomon { data, rows: generator(data, data + usize::from(parity)), kernel: Kernel::fastest() }
+    Codec { data, rows: generator(data, data + usize::from(parity)), kernel: Kernel::fastest() }
 }
 
-struct ReedSolomon {
+/// An erasure codec. Data parts shorter than the parity parts are implicitly zero-padded.
+pub struct Codec {
     data: usize,
     rows: Vec<Row>,
     kernel: Kernel,
 }
 
-impl Codec for ReedSolomon {
-    fn encode(&self, data: &[&[u8]], parity: &mut [Vec<u8>]) {
+impl Codec {
+    /// Fills the parity parts. The caller gives them one length, at least that of every data part.
+    pub fn encode(&self, data: &[&[u8]], parity: &mut [Vec<u8>]) {
         self.kernel.multiply(&self.rows[self.data..], data, parity);
     }
 
-    fn reconstruct(
+    /// Rebuilds the `wanted` parts, `length` bytes each, from any K present ones.
+    ///
+    /// `parts` has one entry per part of the class. Present parts are at most `length` bytes long and are not
+    /// modified.
+    pub fn reconstruct(
         &self,
         parts: &mut [Option<Vec<u8>>],
         wanted: &[u8],

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::sleep;
-use mooseng_core::erasure::{Codec, Layout, codec};
+use mooseng_core::erasure::{Layout, codec};
 use mooseng_core::id::PartId;
 use mooseng_core::plant;
 use mooseng_net::proto::chunk::*;

@@ -18,7 +18,7 @@ use mooseng_core::capability::{PartAccess, PartRight};
 use mooseng_core::checksum::{encode_checksums, leaves};
 use mooseng_core::cross_checksum::CrossChecksum;
 use mooseng_core::env::{Body, Env, sleep};
-use mooseng_core::erasure::{Codec, Layout, codec};
+use mooseng_core::erasure::{Layout, codec};
 use mooseng_core::export::{Export, ExportRule, Squash};
 use mooseng_core::id::{InodeId, PartId, ServerId, SliceId};
 use mooseng_core::namespace::{

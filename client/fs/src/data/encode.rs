@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
 use mooseng_core::cross_checksum::{CrossChecksum, SliceDigest};
-use mooseng_core::erasure::{Codec, Layout, codec};
+use mooseng_core::erasure::{Layout, codec};
 use mooseng_core::id::{PartId, SliceId};
 use mooseng_core::{checksum, plant};
 

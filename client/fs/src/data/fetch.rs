@@ -9,7 +9,7 @@ use super::rectangle::{Rectangle, Strip};
 use bytes::Bytes;
 use mooseng_core::checksum;
 use mooseng_core::class::LEAF_BYTES;
-use mooseng_core::erasure::{Codec, Layout, codec};
+use mooseng_core::erasure::{Layout, codec};
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::{plant, probe};
 use std::collections::BTreeSet;

@@ -4,7 +4,7 @@ use super::driver::Driver;
 use bytes::Bytes;
 use mooseng_core::checksum::{encode_checksums, leaves};
 use mooseng_core::class::{LEAF_BYTES, StorageClass};
-use mooseng_core::erasure::{Codec, codec};
+use mooseng_core::erasure::codec;
 use mooseng_core::id::{PartId, SliceId};
 use mooseng_core::random::{Rng, mix};
 
