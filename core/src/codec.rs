@@ -15,6 +15,8 @@ use crate::id::{
     GroupId, IdKind, InodeId, RegionId, ReplicaId, ServerId, SessionId, SliceId, Slot, VolumeId,
 };
 use crate::identity::{Certificate, Fingerprint, Principal, Role, Roles};
+use crate::key::{KeyName, KeyVersion, WrappedKey};
+use crate::label::{Label, Labels};
 use crate::level::Level;
 use crate::namespace::rules::effects::MODE_MASK;
 use crate::namespace::{
@@ -26,6 +28,7 @@ use crate::slot_table::Ownership;
 use crate::time::{Stamp, WallTime};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
 use std::time::Duration;
 
 /// A value that takes at least one byte, so the input bounds the length of a list.
@@ -128,15 +131,20 @@ plain! {
         |reader| Ok([Key::read(reader)?, Key::read(reader)?, Key::read(reader)?]);
     [u8; 32]: |hash, sink| sink.bytes(hash), |reader| reader.bytes("hash")?.try_into().map_err(|_| "hash");
     [u8; 16]: |nonce, sink| sink.bytes(nonce), |reader| reader.bytes("nonce")?.try_into().map_err(|_| "nonce");
+    WrappedKey: |key, sink| sink.bytes(&key.0),
+        |reader| reader.bytes("wrapped key")?.try_into().map(WrappedKey).map_err(|_| "wrapped key");
+    KeyVersion: |version, sink| sink.u32(version.to_raw()),
+        |reader| KeyVersion::from_raw(reader.u32("key version")?).ok_or("key version");
+    KeyName: |name, sink| sink.long(name.as_str().as_bytes()),
+        |reader| String::read(reader)?.parse().map_err(|_| "key name");
+    Label: |label, sink| sink.bytes(label.as_str().as_bytes()), |reader| read_labels(reader);
+    Labels: |labels, sink| sink.bytes(labels.to_string().as_bytes()), |reader| read_labels(reader);
+    // The value of an index that is a set. It takes no byte, so no list may consist of it.
+    (): |_unit, _sink| (), |_reader| Ok(());
 }
 
-/// The value of an index that is a set. It takes no byte, so no list may consist of it.
-impl Field for () {
-    fn write<S: Sink>(&self, _: &mut S) {}
-
-    fn read(_: &mut Reader<'_>) -> Result<Self, &'static str> {
-        Ok(())
-    }
+fn read_labels<T: FromStr>(reader: &mut Reader<'_>) -> Result<T, &'static str> {
+    str::from_utf8(reader.bytes("label")?).ok().and_then(|text| text.parse().ok()).ok_or("label")
 }
 
 fields!(closed struct FileExtent { offset, length, slice, slice_offset });

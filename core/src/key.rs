@@ -8,7 +8,6 @@
 //!
 //! Mounts and workers see only clear slice keys. The log and the state hold only wrapped ones.
 
-use crate::codec::{Field, Reader, Sink};
 use crate::env::Authority;
 use crate::fields;
 use bytes::Bytes;
@@ -162,36 +161,6 @@ fields!(enum SliceSecret {
     1 => Clear(key),
     2 => Wrapped(key),
 });
-
-impl Field for WrappedKey {
-    fn write<S: Sink>(&self, sink: &mut S) {
-        sink.bytes(&self.0);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
-        reader.bytes("wrapped key")?.try_into().map(Self).map_err(|_| "wrapped key")
-    }
-}
-
-impl Field for KeyVersion {
-    fn write<S: Sink>(&self, sink: &mut S) {
-        sink.u32(self.to_raw());
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
-        Self::from_raw(reader.u32("key version")?).ok_or("key version")
-    }
-}
-
-impl Field for KeyName {
-    fn write<S: Sink>(&self, sink: &mut S) {
-        self.0.write(sink);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
-        String::read(reader)?.parse().map_err(|_| "key name")
-    }
-}
 
 impl fmt::Display for KeyName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

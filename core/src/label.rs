@@ -1,6 +1,5 @@
 //! Labels of disks. The disks with one label form a *pool*, which a stage of a storage class can name.
 
-use crate::codec::{Field, Reader, Sink};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
@@ -125,24 +124,6 @@ impl fmt::Debug for Labels {
     }
 }
 
-/// Implements [`Field`] by the value's text.
-macro_rules! text_field {
-    ($($name:ty),*) => {$(
-        impl Field for $name {
-            fn write<S: Sink>(&self, sink: &mut S) {
-                sink.bytes(self.to_string().as_bytes());
-            }
-
-            fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
-                let text = std::str::from_utf8(reader.bytes("label")?).map_err(|_| "label")?;
-                text.parse().map_err(|_| "label")
-            }
-        }
-    )*};
-}
-
-text_field!(Label, Labels);
-
 /// What a disk is made of.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum DiskKind {
@@ -182,6 +163,7 @@ impl DiskKind {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec::Field;
 
     #[test]
     fn only_valid_labels_parse_and_they_round_trip() {
