@@ -28,7 +28,9 @@ pub trait Authority: Send + Sync + 'static {
         authority: &CertificateAuthority,
         request: &SigningRequest,
         claims: &Claims,
-    ) -> Result<Certificate, IdentityError>;
+    ) -> Result<Certificate, IdentityError> {
+        self.sign_for_hosts(authority, request, claims, &[])
+    }
 
     /// Like [`Self::sign`], and also names hosts by their DNS names or IP addresses. Only browsers check those.
     fn sign_for_hosts(
@@ -36,10 +38,8 @@ pub trait Authority: Send + Sync + 'static {
         authority: &CertificateAuthority,
         request: &SigningRequest,
         claims: &Claims,
-        _hosts: &[String],
-    ) -> Result<Certificate, IdentityError> {
-        self.sign(authority, request, claims)
-    }
+        hosts: &[String],
+    ) -> Result<Certificate, IdentityError>;
 
     /// Reads a principal's certificate, without checking who signed it.
     fn read(&self, certificate: &Certificate) -> Result<Claims, IdentityError>;

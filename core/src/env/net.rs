@@ -151,14 +151,18 @@ pub trait Net: Send + Sync + 'static {
     fn identity(&self) -> Option<Claims>;
 
     /// Connects under the adopted credential. Succeeds only if both sides accept each other's certificate.
-    async fn connect(&self, address: &Address) -> Result<Box<dyn Conn>, NetError>;
+    async fn connect(&self, address: &Address) -> Result<Box<dyn Conn>, NetError> {
+        self.connect_timed(address, None, &OnceLock::new()).await
+    }
 
     /// Connects without a certificate, to a server whose certificate the CA with this fingerprint has signed.
     async fn connect_anonymously(
         &self,
         address: &Address,
         authority: Fingerprint,
-    ) -> Result<Box<dyn Conn>, NetError>;
+    ) -> Result<Box<dyn Conn>, NetError> {
+        self.connect_timed(address, Some(authority), &OnceLock::new()).await
+    }
 
     /// Like [`Self::connect`], or with `anonymous` like [`Self::connect_anonymously`]. A network whose handshake
     /// takes several round trips sets `round_trip` to the duration of the first, as soon as that is over.
@@ -167,14 +171,7 @@ pub trait Net: Send + Sync + 'static {
         address: &Address,
         anonymous: Option<Fingerprint>,
         round_trip: &OnceLock<Duration>,
-    ) -> Result<Box<dyn Conn>, NetError> {
-        let _ = round_trip;
-
-        match anonymous {
-            None => self.connect(address).await,
-            Some(authority) => self.connect_anonymously(address, authority).await,
-        }
-    }
+    ) -> Result<Box<dyn Conn>, NetError>;
 
     /// A listener accepts callers with a valid certificate, and anonymous callers. Their handshakes may advance
     /// only during [`Listener::accept`].

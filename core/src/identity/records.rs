@@ -134,11 +134,12 @@ impl Authority for Records {
         Ok((key, request))
     }
 
-    fn sign(
+    fn sign_for_hosts(
         &self,
         authority: &CertificateAuthority,
         request: &SigningRequest,
         claims: &Claims,
+        _hosts: &[String],
     ) -> Result<Certificate, IdentityError> {
         let issuer = authority_key(&authority.certificate)?;
         if public_key(&authority.key)? != issuer {

@@ -122,18 +122,6 @@ impl<S: Streams> Net for TcpNet<S> {
         self.keyring.claims()
     }
 
-    async fn connect(&self, address: &Address) -> Result<Box<dyn Conn>, NetError> {
-        self.connect_timed(address, None, &OnceLock::new()).await
-    }
-
-    async fn connect_anonymously(
-        &self,
-        address: &Address,
-        authority: Fingerprint,
-    ) -> Result<Box<dyn Conn>, NetError> {
-        self.connect_timed(address, Some(authority), &OnceLock::new()).await
-    }
-
     async fn connect_timed(
         &self,
         address: &Address,

@@ -15,6 +15,7 @@ use mooseng_core::time::WallTime;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::OnceLock;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -134,16 +135,13 @@ impl Net for TestNet {
         self.state.lock().caller.clone().or_else(|| Some(claims("operator/test")))
     }
 
-    async fn connect(&self, address: &Address) -> Result<Box<dyn Conn>, NetError> {
-        Ok(Box::new(self.dial(address, self.identity())?))
-    }
-
-    async fn connect_anonymously(
+    async fn connect_timed(
         &self,
         address: &Address,
-        _: Fingerprint,
+        anonymous: Option<Fingerprint>,
+        _: &OnceLock<Duration>,
     ) -> Result<Box<dyn Conn>, NetError> {
-        Ok(Box::new(self.dial(address, None)?))
+        Ok(Box::new(self.dial(address, if anonymous.is_some() { None } else { self.identity() })?))
     }
 
     async fn listen(&self, address: &Address) -> Result<Box<dyn Listener>, NetError> {

@@ -16,11 +16,13 @@ use madsim::net::{Endpoint, lookup_host};
 use mooseng_core::env::{Accepted, Address, Clock, Conn, Listener, Machine, Net, NetError, async_trait};
 use mooseng_core::identity::records::Dialler;
 use mooseng_core::identity::{Certificate, Claims, Credential, Fingerprint, ForeignRegion, IdentityError};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use mooseng_core::sync::{Mutex, MutexGuard};
-use std::sync::{Arc};
+use std::sync::Arc;
+use std::sync::OnceLock;
+use std::time::Duration;
 
 /// Max connections per port that wait to be accepted.
 const BACKLOG: usize = 128;
@@ -134,17 +136,17 @@ impl Net for MadEnv {
         self.process().keyring().claims()
     }
 
-    async fn connect(&self, address: &Address) -> Result<Box<dyn Conn>, NetError> {
-        let dialler = self.process().keyring().dialler().expect("every process starts with a credential");
-        Ok(Box::new(self.dial(address, dialler).await?))
-    }
-
-    async fn connect_anonymously(
+    async fn connect_timed(
         &self,
         address: &Address,
-        authority: Fingerprint,
+        anonymous: Option<Fingerprint>,
+        _: &OnceLock<Duration>,
     ) -> Result<Box<dyn Conn>, NetError> {
-        Ok(Box::new(self.dial(address, Dialler::Anonymous(authority)).await?))
+        let dialler = match anonymous {
+            Some(authority) => Dialler::Anonymous(authority),
+            None => self.process().keyring().dialler().expect("every process starts with a credential"),
+        };
+        Ok(Box::new(self.dial(address, dialler).await?))
     }
 
     async fn listen(&self, address: &Address) -> Result<Box<dyn Listener>, NetError> {

@@ -2,6 +2,8 @@
 
 use mooseng_core::env::{Address, Conn, Listener, Net, NetError, async_trait};
 use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError};
+use std::sync::OnceLock;
+use std::time::Duration;
 
 pub(crate) struct NoNet;
 
@@ -15,15 +17,12 @@ impl Net for NoNet {
         None
     }
 
-    async fn connect_anonymously(
+    async fn connect_timed(
         &self,
         address: &Address,
-        _: Fingerprint,
+        _: Option<Fingerprint>,
+        _: &OnceLock<Duration>,
     ) -> Result<Box<dyn Conn>, NetError> {
-        self.connect(address).await
-    }
-
-    async fn connect(&self, address: &Address) -> Result<Box<dyn Conn>, NetError> {
         Err(NetError::Unreachable { address: address.clone(), what: "there is no network".to_owned() })
     }
 

@@ -105,15 +105,6 @@ impl Authority for X509 {
         Ok((PrivateKey(key.serialize_der().into()), SigningRequest(request.der().to_vec().into())))
     }
 
-    fn sign(
-        &self,
-        authority: &CertificateAuthority,
-        request: &SigningRequest,
-        claims: &Claims,
-    ) -> Result<Certificate, IdentityError> {
-        self.sign_for_hosts(authority, request, claims, &[])
-    }
-
     fn sign_for_hosts(
         &self,
         authority: &CertificateAuthority,

@@ -219,31 +219,18 @@ impl Net for ScriptedEnv {
         self.node.net().identity()
     }
 
-    async fn connect(&self, _: &Address) -> Result<Box<dyn Conn>, NetError> {
-        let (peer, mut conn) = Peer::new(None);
-        lock(&self.dials).push(peer);
-        conn.who = Some(conn.wire.wait_for(|wire| wire.dial_answer.take()).await?);
-        Ok(Box::new(conn))
-    }
-
-    async fn connect_anonymously(
-        &self,
-        address: &Address,
-        _: Fingerprint,
-    ) -> Result<Box<dyn Conn>, NetError> {
-        self.connect(address).await
-    }
-
     async fn connect_timed(
         &self,
-        address: &Address,
+        _: &Address,
         _: Option<Fingerprint>,
         round_trip: &OnceLock<Duration>,
     ) -> Result<Box<dyn Conn>, NetError> {
         let began = self.node.clock().now();
-        let conn = self.connect(address).await?;
+        let (peer, mut conn) = Peer::new(None);
+        lock(&self.dials).push(peer);
+        conn.who = Some(conn.wire.wait_for(|wire| wire.dial_answer.take()).await?);
         round_trip.get_or_init(|| self.node.clock().now().since(began));
-        Ok(conn)
+        Ok(Box::new(conn))
     }
 
     async fn listen(&self, _: &Address) -> Result<Box<dyn Listener>, NetError> {

@@ -15,7 +15,9 @@ use mooseng_core::identity::{Certificate, Claims, Credential, Fingerprint, Forei
 use mooseng_core::time::WallTime;
 use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::sync::OnceLock;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 struct SimListener {
     env: SimProcess,
@@ -56,21 +58,21 @@ impl Net for SimProcess {
         self.keyring(&self.shared.lock()).claims()
     }
 
-    async fn connect(&self, address: &Address) -> Result<Box<dyn Conn>, NetError> {
-        let dialler = self.world().map(|world| self.keyring(&world).dialler());
-        let Some(dialler) = dialler else { return std::future::pending().await };
-        let dialler = dialler.map_err(|why| untrusted_at(address, why))?;
-        let mut connecting = Connecting { env: self, address, dialler, key: None };
-        Ok(Box::new(poll_fn(|context| connecting.poll(context)).await?))
-    }
-
-    async fn connect_anonymously(
+    async fn connect_timed(
         &self,
         address: &Address,
-        authority: Fingerprint,
+        anonymous: Option<Fingerprint>,
+        _: &OnceLock<Duration>,
     ) -> Result<Box<dyn Conn>, NetError> {
-        let mut connecting =
-            Connecting { env: self, address, dialler: Dialler::Anonymous(authority), key: None };
+        let dialler = match anonymous {
+            Some(authority) => Dialler::Anonymous(authority),
+            None => {
+                let dialler = self.world().map(|world| self.keyring(&world).dialler());
+                let Some(dialler) = dialler else { return std::future::pending().await };
+                dialler.map_err(|why| untrusted_at(address, why))?
+            }
+        };
+        let mut connecting = Connecting { env: self, address, dialler, key: None };
         Ok(Box::new(poll_fn(|context| connecting.poll(context)).await?))
     }
 
