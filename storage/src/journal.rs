@@ -122,6 +122,7 @@ pub type JournalHook = Arc<dyn Fn(JournalChange<'_>) + Send + Sync>;
 
 /// A handle to an open journal. Its tasks run until the last handle is dropped and all queued appends are
 /// written.
+#[derive(Clone)]
 pub struct Journal {
     shared: Arc<JournalShared>,
     /// Notifies the tasks when the last handle is dropped.
@@ -129,41 +130,7 @@ pub struct Journal {
     hook: Option<JournalHook>,
 }
 
-impl Clone for Journal {
-    fn clone(&self) -> Self {
-        Self { shared: self.shared.clone(), _handles: self._handles.clone(), hook: self.hook.clone() }
-    }
-}
-
 impl Journal {
-    /// Creates `directory` and an empty journal in it. Refused if a journal exists there.
-    pub async fn format(env: &Env, directory: &str, config: &JournalConfig) -> Result<(), StorageError> {
-        opening::format(env, directory, config).await
-    }
-
-    /// Opens the journal in `directory` and returns its records.
-    ///
-    /// The journal accepts appends even if the tail is not clean. Later opens report the same tail until
-    /// [`Journal::resolve_tail`] has returned.
-    pub async fn open(
-        env: &Env,
-        directory: &str,
-        config: JournalConfig,
-    ) -> Result<(Self, Recovered), StorageError> {
-        opening::open(env, directory, config, |_| Ok(())).await
-    }
-
-    /// Like [`Journal::open`], but first passes all recovered records to `check`. If `check` fails, the disk
-    /// is left unchanged.
-    pub async fn open_checked(
-        env: &Env,
-        directory: &str,
-        config: JournalConfig,
-        check: impl FnOnce(&[JournalRecord]) -> Result<(), StorageError> + Send,
-    ) -> Result<(Self, Recovered), StorageError> {
-        opening::open(env, directory, config, check).await
-    }
-
     /// Reports the recovered records to `hook`, and then the changes made through this handle and its later clones.
     pub fn set_hook(&mut self, hook: JournalHook, recovered: &[JournalRecord]) {
         hook(JournalChange::Opened(recovered));

@@ -48,7 +48,7 @@ use bytes::Bytes;
 use futures::channel::mpsc::UnboundedSender;
 use mooseng_core::checksum::{self, Root};
 use mooseng_core::cross_checksum::ContentId;
-use mooseng_core::env::{DiskError, DiskSpace, Env};
+use mooseng_core::env::{DiskError, DiskSpace};
 use mooseng_core::id::{PartId, Slot};
 use mooseng_core::parts_digest::PartsDigest;
 use mooseng_core::plant;
@@ -139,43 +139,14 @@ impl SyncCounts {
 
 /// A handle to an open store. The store runs until the last handle is dropped and all queued writes have
 /// finished.
+#[derive(Clone)]
 pub struct Store {
     shared: Arc<StoreShared>,
     queue: UnboundedSender<QueuedOp>,
     jobs: UnboundedSender<StoreAllocatorJob>,
 }
 
-impl Clone for Store {
-    fn clone(&self) -> Self {
-        Self { shared: self.shared.clone(), queue: self.queue.clone(), jobs: self.jobs.clone() }
-    }
-}
-
 impl Store {
-    /// Creates `directory` and an empty store in it. Fails if a store already exists.
-    pub async fn format(env: &Env, directory: &str, config: &StoreConfig) -> Result<(), StorageError> {
-        opening::format(env, directory, config).await
-    }
-
-    /// Opens the store in `directory` and reports its size and any damage.
-    pub async fn open(
-        env: &Env,
-        directory: &str,
-        config: StoreConfig,
-    ) -> Result<(Self, OpenedStore), StorageError> {
-        opening::open(env, directory, config, &|_| ()).await
-    }
-
-    /// Like [`Self::open`], and reports which percentage of the segments is read.
-    pub async fn open_with_progress(
-        env: &Env,
-        directory: &str,
-        config: StoreConfig,
-        progress: &(dyn Fn(u32) + Sync),
-    ) -> Result<(Self, OpenedStore), StorageError> {
-        opening::open(env, directory, config, progress).await
-    }
-
     /// Stores a whole part and returns once it is durable. Idempotent: repeating the put with the same data
     /// returns the same result.
     pub async fn put(

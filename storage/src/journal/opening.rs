@@ -42,41 +42,59 @@ impl JournalConfig {
     }
 }
 
-pub(super) async fn format(env: &Env, directory: &str, config: &JournalConfig) -> Result<(), StorageError> {
-    config.check()?;
-    create_dir_durably(env, directory).await?;
-    if let Some(name) = env.disk().list(directory).await?.iter().find(|name| sequence_of(name).is_some()) {
-        return Err(StorageError::Refused {
-            file: join(directory, name),
-            why: "a journal already exists".to_owned(),
-            remedy: "open it, or empty the data directory if its server is decommissioned",
-        });
+impl Journal {
+    /// Creates `directory` and an empty journal in it. Refused if a journal exists there.
+    pub async fn format(env: &Env, directory: &str, config: &JournalConfig) -> Result<(), StorageError> {
+        config.check()?;
+        create_dir_durably(env, directory).await?;
+        if let Some(name) = env.disk().list(directory).await?.iter().find(|name| sequence_of(name).is_some())
+        {
+            return Err(StorageError::Refused {
+                file: join(directory, name),
+                why: "a journal already exists".to_owned(),
+                remedy: "open it, or empty the data directory if its server is decommissioned",
+            });
+        }
+        let journal = new_id(env, "journal", directory);
+        let header = allocator::header(env, config, journal, 1, Position(0), Position(0));
+        allocator::prepare(env, directory, &header).await?;
+        Ok(())
     }
-    let journal = new_id(env, "journal", directory);
-    let header = allocator::header(env, config, journal, 1, Position(0), Position(0));
-    allocator::prepare(env, directory, &header).await?;
-    Ok(())
-}
 
-pub(super) async fn open(
-    env: &Env,
-    directory: &str,
-    config: JournalConfig,
-    check: impl FnOnce(&[JournalRecord]) -> Result<(), StorageError> + Send,
-) -> Result<(Journal, Recovered), StorageError> {
-    config.check()?;
-    let mut opening = JournalOpening::read(env, directory, config).await?;
-    let found = std::mem::take(&mut opening.found);
-    let sequences: Vec<u64> = found.keys().copied().collect();
-    let mut analysis = analyze(found);
-    let first = analysis.state.first;
-    let retire = sequences.into_iter().filter(|sequence| *sequence < first).collect();
-    let records = std::mem::take(&mut analysis.records);
-    check(&records)?;
-    opening.remove_mismatched_spares(&mut analysis).await?;
-    let tail = tail(&analysis.end, analysis.state.issue.as_ref());
-    let journal = opening.activate(analysis, retire).await?;
-    Ok((journal, Recovered { records, tail }))
+    /// Opens the journal in `directory` and returns its records.
+    ///
+    /// The journal accepts appends even if the tail is not clean. Later opens report the same tail until
+    /// [`Journal::resolve_tail`] has returned.
+    pub async fn open(
+        env: &Env,
+        directory: &str,
+        config: JournalConfig,
+    ) -> Result<(Self, Recovered), StorageError> {
+        Self::open_checked(env, directory, config, |_| Ok(())).await
+    }
+
+    /// Like [`Journal::open`], but first passes all recovered records to `check`. If `check` fails, the disk
+    /// is left unchanged.
+    pub async fn open_checked(
+        env: &Env,
+        directory: &str,
+        config: JournalConfig,
+        check: impl FnOnce(&[JournalRecord]) -> Result<(), StorageError> + Send,
+    ) -> Result<(Self, Recovered), StorageError> {
+        config.check()?;
+        let mut opening = JournalOpening::read(env, directory, config).await?;
+        let found = std::mem::take(&mut opening.found);
+        let sequences: Vec<u64> = found.keys().copied().collect();
+        let mut analysis = analyze(found);
+        let first = analysis.state.first;
+        let retire = sequences.into_iter().filter(|sequence| *sequence < first).collect();
+        let records = std::mem::take(&mut analysis.records);
+        check(&records)?;
+        opening.remove_mismatched_spares(&mut analysis).await?;
+        let tail = tail(&analysis.end, analysis.state.issue.as_ref());
+        let journal = opening.activate(analysis, retire).await?;
+        Ok((journal, Recovered { records, tail }))
+    }
 }
 
 /// The tail to report, given the end found now and any earlier unresolved issue.

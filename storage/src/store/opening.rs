@@ -40,44 +40,58 @@ pub struct OpenedStore {
     pub damage: Vec<Damage>,
 }
 
-pub(super) async fn format(env: &Env, directory: &str, config: &StoreConfig) -> Result<(), StorageError> {
-    config.check()?;
-    create_dir_durably(env, &join(directory, LARGE_DIRECTORY)).await?;
-    if let Some(name) = env.disk().list(directory).await?.iter().find(|name| sequence_of(name).is_some()) {
-        return Err(StorageError::Refused {
-            file: join(directory, name),
-            why: "a chunk store already exists".to_owned(),
-            remedy: "open it, or empty the data directory if its server was permanently removed",
-        });
+impl Store {
+    /// Creates `directory` and an empty store in it. Fails if a store already exists.
+    pub async fn format(env: &Env, directory: &str, config: &StoreConfig) -> Result<(), StorageError> {
+        config.check()?;
+        create_dir_durably(env, &join(directory, LARGE_DIRECTORY)).await?;
+        if let Some(name) = env.disk().list(directory).await?.iter().find(|name| sequence_of(name).is_some())
+        {
+            return Err(StorageError::Refused {
+                file: join(directory, name),
+                why: "a chunk store already exists".to_owned(),
+                remedy: "open it, or empty the data directory if its server was permanently removed",
+            });
+        }
+        let store = new_id(env, "chunk store", directory);
+        allocator::prepare(env, directory, config, &allocator::header(env, config, store, 1), || ()).await?;
+        Ok(())
     }
-    let store = new_id(env, "chunk store", directory);
-    allocator::prepare(env, directory, config, &allocator::header(env, config, store, 1), || ()).await?;
-    Ok(())
-}
 
-pub(super) async fn open(
-    env: &Env,
-    directory: &str,
-    config: StoreConfig,
-    progress: &(dyn Fn(u32) + Sync),
-) -> Result<(Store, OpenedStore), StorageError> {
-    config.check()?;
-    let mut opening = StoreOpening::new(env, directory, config, progress);
-    opening.list().await?;
-    let large = opening.list_large().await?;
-    // The listed directory entries may not be durable yet.
-    env.disk().sync_dir(directory).await?;
-    for number in 0..large.len() as u32 {
-        plant!(
-            "listed-large-parts-not-synced",
-            env.disk().sync_dir(&join(directory, &large_directory(number))).await?,
-            ()
-        );
+    /// Opens the store in `directory` and reports its size and any damage.
+    pub async fn open(
+        env: &Env,
+        directory: &str,
+        config: StoreConfig,
+    ) -> Result<(Self, OpenedStore), StorageError> {
+        Self::open_with_progress(env, directory, config, &|_| ()).await
     }
-    opening.build_index(&large).await?;
-    let (store, opened) = opening.finish().await?;
-    store.shared.lock().large_counts = large.iter().map(|files| files.len() as u32).collect();
-    Ok((store, opened))
+
+    /// Like [`Self::open`], and reports which percentage of the segments is read.
+    pub async fn open_with_progress(
+        env: &Env,
+        directory: &str,
+        config: StoreConfig,
+        progress: &(dyn Fn(u32) + Sync),
+    ) -> Result<(Self, OpenedStore), StorageError> {
+        config.check()?;
+        let mut opening = StoreOpening::new(env, directory, config, progress);
+        opening.list().await?;
+        let large = opening.list_large().await?;
+        // The listed directory entries may not be durable yet.
+        env.disk().sync_dir(directory).await?;
+        for number in 0..large.len() as u32 {
+            plant!(
+                "listed-large-parts-not-synced",
+                env.disk().sync_dir(&join(directory, &large_directory(number))).await?,
+                ()
+            );
+        }
+        opening.build_index(&large).await?;
+        let (store, opened) = opening.finish().await?;
+        store.shared.lock().large_counts = large.iter().map(|files| files.len() as u32).collect();
+        Ok((store, opened))
+    }
 }
 
 /// A higher number is a foreign file.
