@@ -163,12 +163,6 @@ impl Journal {
         self.shared.append_bytes_max
     }
 
-    /// Resolves when less than `queue_bytes_max` is queued, or the journal has stopped. Provides backpressure
-    /// for callers that do not await each append.
-    pub fn wait_for_capacity(&self) -> impl Future<Output = ()> + Send + 'static {
-        self.shared.clone().wait_for_capacity()
-    }
-
     /// Releases the records of `stream` before position `below`, so that their segments can be reused.
     /// Releases are not persisted: repeat them after opening.
     pub fn release(&self, stream: StreamId, below: Position) {
@@ -178,31 +172,9 @@ impl Journal {
         self.shared.release(stream, below);
     }
 
-    /// A lower bound on the journal bytes retained because `stream` has not released its records.
-    pub fn pinned_bytes(&self, stream: StreamId) -> u64 {
-        self.shared.pinned_bytes(stream)
-    }
-
     /// Reads the journal from the disk, and returns whether it is intact. If not, it goes on in a new segment.
     pub async fn verify(&self, env: &Env) -> bool {
         scrub::verify(env, &self.shared).await
-    }
-
-    /// Is a segment still needed that [`Self::verify`] has given up?
-    pub fn has_damage(&self) -> bool {
-        self.shared.has_damage()
-    }
-
-    /// Must the stream release records before the damage can go?
-    pub fn pins_damage(&self, stream: StreamId) -> bool {
-        self.shared.pins_damage(stream)
-    }
-
-    /// How often the disk had no space for a segment that the writer was waiting for.
-    ///
-    /// While appends wait for space, this grows about twice a second. While they wait for the disk, it does not.
-    pub fn space_refusals(&self) -> u64 {
-        self.shared.space_refusals()
     }
 
     /// Durably records that the groups have handled the tail reported by `open`. Once this returns, later

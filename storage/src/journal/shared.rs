@@ -1,6 +1,7 @@
 //! State shared by the journal's handles, writer and allocator: the queue, the prepared segments and the
 //! wakers. The lock is held only briefly, never across an await.
 
+use super::Journal;
 use super::batcher::{self, Next};
 use super::layout::SegmentHeader;
 use super::pins::Pins;
@@ -129,6 +130,49 @@ fn park<T>(waker: &mut Option<Waker>, context: &Context<'_>) -> Poll<T> {
     Poll::Pending
 }
 
+impl Journal {
+    /// Resolves when less than `queue_bytes_max` is queued, or the journal has stopped. Provides backpressure
+    /// for callers that do not await each append.
+    pub fn wait_for_capacity(&self) -> impl Future<Output = ()> + Send + 'static {
+        let shared = self.shared.clone();
+        poll_fn(move |context| {
+            let mut inner = shared.inner.lock();
+            if inner.queue_bytes < shared.queue_bytes_max || inner.stopped.is_some() {
+                return Poll::Ready(());
+            }
+            inner.capacity_waiters.push(context.waker().clone());
+            Poll::Pending
+        })
+    }
+
+    /// A lower bound on the journal bytes retained because `stream` has not released its records.
+    pub fn pinned_bytes(&self, stream: StreamId) -> u64 {
+        let inner = self.shared.inner.lock();
+        inner.log.pins.pinned_bytes(stream, inner.log.end)
+    }
+
+    /// Is a segment still needed that [`Self::verify`] has given up?
+    pub fn has_damage(&self) -> bool {
+        let inner = self.shared.inner.lock();
+        inner.damaged >= inner.log.first_written
+    }
+
+    /// Must the stream release records before the damage can go?
+    /// Not while new records would go to the damaged segment, too.
+    pub fn pins_damage(&self, stream: StreamId) -> bool {
+        let inner = self.shared.inner.lock();
+        let can_leave = inner.damaged < inner.log.active || !inner.log.prepared.is_empty();
+        can_leave && inner.log.pins.is_pinned_up_to(stream, inner.damaged)
+    }
+
+    /// How often the disk had no space for a segment that the writer was waiting for.
+    ///
+    /// While appends wait for space, this grows about twice a second. While they wait for the disk, it does not.
+    pub fn space_refusals(&self) -> u64 {
+        self.shared.inner.lock().space_refusals
+    }
+}
+
 impl JournalShared {
     pub(super) fn new(directory: &str, config: &JournalConfig, log: LogState) -> Self {
         let inner = SharedJournalState {
@@ -153,7 +197,6 @@ impl JournalShared {
         }
     }
 
-    /// Ignores poisoning: no update under the lock can be left half done by a panic.
     /// Queues a request at once. The future resolves when it is durable.
     pub(super) fn submit(&self, request: JournalRequest) -> impl Future<Output = Outcome> + Send + use<> {
         let queued = self.push(request);
@@ -179,18 +222,6 @@ impl JournalShared {
         Ok(receiver)
     }
 
-    pub(super) async fn wait_for_capacity(self: Arc<Self>) {
-        poll_fn(|context| {
-            let mut inner = self.inner.lock();
-            if inner.queue_bytes < self.queue_bytes_max || inner.stopped.is_some() {
-                return Poll::Ready(());
-            }
-            inner.capacity_waiters.push(context.waker().clone());
-            Poll::Pending
-        })
-        .await;
-    }
-
     pub(super) fn release(&self, stream: StreamId, below: Position) {
         let mut inner = self.inner.lock();
         let below = below.min(inner.log.end);
@@ -201,11 +232,6 @@ impl JournalShared {
             inner.log.first = first;
             wake(&mut inner.writer);
         }
-    }
-
-    pub(super) fn pinned_bytes(&self, stream: StreamId) -> u64 {
-        let inner = self.inner.lock();
-        inner.log.pins.pinned_bytes(stream, inner.log.end)
     }
 
     /// The segments that recovery needs, and the end of the synced batches.
@@ -219,22 +245,10 @@ impl JournalShared {
         inner.damaged = inner.damaged.max(sequence);
     }
 
-    pub(super) fn has_damage(&self) -> bool {
-        let inner = self.inner.lock();
-        inner.damaged >= inner.log.first_written
-    }
-
     /// On a full disk, the writer stays in a damaged segment.
     pub(super) fn must_rotate(&self) -> bool {
         let inner = self.inner.lock();
         inner.damaged >= inner.log.active && !inner.log.prepared.is_empty()
-    }
-
-    /// Not while new records would go to the damaged segment, too.
-    pub(super) fn pins_damage(&self, stream: StreamId) -> bool {
-        let inner = self.inner.lock();
-        let can_leave = inner.damaged < inner.log.active || !inner.log.prepared.is_empty();
-        can_leave && inner.log.pins.is_pinned_up_to(stream, inner.damaged)
     }
 
     /// Resolves when there is something to write, or the journal is closed.
@@ -348,10 +362,6 @@ impl JournalShared {
         if inner.awaits_segment {
             inner.space_refusals += 1;
         }
-    }
-
-    pub(super) fn space_refusals(&self) -> u64 {
-        self.inner.lock().space_refusals
     }
 
     /// Stops the journal and fails all queued and future requests.
