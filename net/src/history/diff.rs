@@ -94,6 +94,7 @@ struct Task {
 }
 
 /// The pure part of a diff.
+#[derive(Default)]
 struct DiffWalk {
     root: InodeId,
     /// `None` once the descent has begun.
@@ -125,13 +126,8 @@ impl DiffWalk {
             second_root: Some(second.root),
             first: first.number,
             second: second.number,
-            changed: BTreeSet::new(),
             climbed: BTreeSet::from([first.root]),
-            children: BTreeMap::new(),
-            tasks: Vec::new(),
-            additions: Vec::new(),
-            asked: Vec::new(),
-            found: Vec::new(),
+            ..Self::default()
         };
         let slots = match first.root.volume() {
             _ if first.number == second.number || first.root != second.root => Vec::new(),

@@ -109,24 +109,19 @@ pub struct ServerConfig {
 
 impl Default for ServerConfig {
     fn default() -> Self {
+        let capacity = Capacity {
+            connections_max: 4096,
+            connection_calls_max: 1024,
+            calls_max: 8192,
+            one_way_max: 8192,
+            bytes_max: 256 << 20,
+        };
         Self {
             versions: Versions::default(),
             cluster: None,
             build: env!("CARGO_PKG_VERSION"),
-            clients: Capacity {
-                connections_max: 4096,
-                connection_calls_max: 1024,
-                calls_max: 8192,
-                one_way_max: 8192,
-                bytes_max: 256 << 20,
-            },
-            control: Capacity {
-                connections_max: 4096,
-                connection_calls_max: 1024,
-                calls_max: 8192,
-                one_way_max: 8192,
-                bytes_max: 256 << 20,
-            },
+            clients: capacity,
+            control: capacity,
             handshakes_max: 256,
             deadline_max: Duration::from_secs(120),
             hello_max: Duration::from_secs(2),

@@ -35,7 +35,7 @@ pub enum LivenessAction {
     GiveUp,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct PeerLiveness {
     config: LivenessConfig,
     /// Time of the first send since the last received frame.
@@ -50,13 +50,7 @@ pub struct PeerLiveness {
 impl PeerLiveness {
     pub fn new(config: LivenessConfig) -> Self {
         assert!(config.ping_after < config.silence_max, "ping_after must be less than silence_max");
-        Self {
-            config,
-            unanswered_since: None,
-            pinged: false,
-            delay: Default::default(),
-            round_trips: Default::default(),
-        }
+        Self { config, ..Self::default() }
     }
 
     /// Records how long data have taken.

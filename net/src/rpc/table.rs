@@ -26,10 +26,9 @@ const BLAME_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) type CallResult = Result<Received, CallError>;
 
+#[derive(Default)]
 pub(super) struct CallTable {
-    calls_max: usize,
-    queue_frames_max: usize,
-    queue_bytes_max: usize,
+    config: ChannelConfig,
     /// Numbers are never used twice, not even on different connections.
     number_next: u64,
     waiting: BTreeMap<u64, PendingCall>,
@@ -117,21 +116,7 @@ pub(super) struct Expired {
 
 impl CallTable {
     pub(super) fn new(config: &ChannelConfig) -> Self {
-        Self {
-            calls_max: config.calls_max,
-            queue_frames_max: config.queue_frames_max,
-            queue_bytes_max: config.queue_bytes_max,
-            number_next: 1,
-            waiting: BTreeMap::new(),
-            deadlines: BTreeSet::new(),
-            queue: VecDeque::new(),
-            queue_bytes: 0,
-            flow: Flow::default(),
-            traffic: Traffic::default(),
-            blamed_at: Instant::ZERO,
-            ping_sent: None,
-            failed: BTreeMap::new(),
-        }
+        Self { config: *config, number_next: 1, ..Self::default() }
     }
 
     /// Queues a call. Returns its number and a receiver for its result.
@@ -142,10 +127,11 @@ impl CallTable {
         body: Body,
         (now, deadline): (Instant, Instant),
     ) -> Result<(u64, oneshot::Receiver<CallResult>), CallError> {
-        if self.waiting.len() >= self.calls_max {
+        if self.waiting.len() >= self.config.calls_max {
             return Err(CallError::Overloaded);
         }
-        let number = self.fresh_number();
+        let number = self.number_next;
+        self.number_next += 1;
         let has_large_body = flow::is_large(body.len());
         if has_large_body {
             self.flow.push(number, (method, payload), body);
@@ -402,12 +388,6 @@ impl CallTable {
         any
     }
 
-    fn fresh_number(&mut self) -> u64 {
-        let number = self.number_next;
-        self.number_next += 1;
-        number
-    }
-
     #[allow(dead_code, reason = "only for a planted bug")]
     fn oldest_sent(&self) -> Option<u64> {
         self.waiting.iter().find(|(_, call)| call.sent).map(|(number, _)| *number)
@@ -417,7 +397,7 @@ impl CallTable {
         assert!(!self.queue.is_empty() || self.queue_bytes == 0, "an empty queue counts no bytes");
         let bytes = outgoing.bytes();
         let bytes_after = self.queue_bytes.saturating_add(bytes);
-        if self.queue.len() >= self.queue_frames_max || bytes_after > self.queue_bytes_max {
+        if self.queue.len() >= self.config.queue_frames_max || bytes_after > self.config.queue_bytes_max {
             probe!("rpc send queue full");
             return Err(CallError::Overloaded);
         }

@@ -180,6 +180,7 @@ struct SegmentInfo {
 }
 
 /// Follows the chain of consecutive batches and collects their records.
+#[derive(Default)]
 struct SegmentWalk {
     first: u64,
     found: BTreeMap<u64, Option<SegmentInfo>>,
@@ -201,21 +202,7 @@ struct SegmentWalk {
 
 impl SegmentWalk {
     fn new(first: u64, found: SegmentScans) -> Self {
-        let mut walk = Self {
-            first,
-            found: BTreeMap::new(),
-            batches: BTreeMap::new(),
-            resumes: BTreeMap::new(),
-            unstamped: None,
-            misplaced: None,
-            fragments: BTreeMap::new(),
-            active: None,
-            position: Position(0),
-            records: Vec::new(),
-            pins: Pins::default(),
-            issue: None,
-            first_confirmed: 0,
-        };
+        let mut walk = Self { first, ..Self::default() };
         for (sequence, scan) in found {
             let info = scan.map(|scan| SegmentInfo {
                 data_start: scan.header.data_start(),

@@ -71,6 +71,7 @@ pub(super) struct JournalShared {
     inner: Mutex<SharedJournalState>,
 }
 
+#[derive(Default)]
 struct SharedJournalState {
     queue: VecDeque<Item>,
     queue_bytes: usize,
@@ -96,6 +97,7 @@ impl SharedJournalState {
 }
 
 /// Where the log ends, and which segments are needed, prepared or to be retired.
+#[derive(Default)]
 pub(super) struct LogState {
     pub(super) pins: Pins,
     /// The segment being written.
@@ -175,25 +177,12 @@ impl Journal {
 
 impl JournalShared {
     pub(super) fn new(directory: &str, config: &JournalConfig, log: LogState) -> Self {
-        let inner = SharedJournalState {
-            queue: VecDeque::new(),
-            queue_bytes: 0,
-            stopped: None,
-            closed: false,
-            awaits_segment: false,
-            space_refusals: 0,
-            damaged: 0,
-            log,
-            writer: None,
-            allocator: None,
-            capacity_waiters: Vec::new(),
-        };
         Self {
             directory: directory.to_owned(),
             append_bytes_max: batcher::append_bytes_max(config.segment_bytes, config.sector_bytes),
             batch_bytes_max: config.batch_bytes_max,
             queue_bytes_max: config.queue_bytes_max,
-            inner: Mutex::new(inner),
+            inner: Mutex::new(SharedJournalState { log, ..SharedJournalState::default() }),
         }
     }
 

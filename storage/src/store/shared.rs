@@ -94,6 +94,7 @@ pub(super) enum FileKey {
     Large(PartId, u64),
 }
 
+#[derive(Default)]
 pub(super) struct StoreState {
     pub(super) index: Index,
     /// The number of parts in each directory of large parts. All of these directories are durable.
@@ -124,21 +125,7 @@ impl StoreState {
         next_sequence: u32,
         active: u32,
     ) -> Self {
-        Self {
-            index,
-            large_counts: Vec::new(),
-            holes: PendingHoles::default(),
-            prepared,
-            is_reserve_missing: false,
-            next_sequence,
-            active,
-            syncs: SyncCounts::default(),
-            queued_bytes: 0,
-            reserved: BTreeMap::new(),
-            stopped: None,
-            files: BTreeMap::new(),
-            ticks: 0,
-        }
+        Self { index, prepared, next_sequence, active, ..Self::default() }
     }
 
     pub(super) fn next_tick(&mut self) -> u64 {
