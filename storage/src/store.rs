@@ -52,7 +52,7 @@ use mooseng_core::env::{DiskError, DiskSpace};
 use mooseng_core::id::{PartId, Slot};
 use mooseng_core::parts_digest::PartsDigest;
 use mooseng_core::plant;
-use shared::{QueuedOp, StoreShared, WriteOp, WriteOutcome};
+use shared::{QueuedOp, StoreShared, WriteOp};
 use std::sync::Arc;
 
 /// Why a store operation failed.
@@ -103,14 +103,16 @@ pub struct PartInfo {
     pub damaged: bool,
 }
 
-/// The result of deleting one part.
+/// The result of storing, moving or deleting one part.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DeleteOutcome {
+pub enum WriteOutcome {
     Done,
     Absent,
-    /// A different incarnation is stored and was not deleted.
+    /// A different incarnation is stored and stays.
     Conflict,
 }
+
+pub type DeleteOutcome = WriteOutcome;
 
 /// Totals for the whole store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -3,10 +3,11 @@
 //! part stays until that part is deleted: other copies may be damaged too, and this one may have the last
 //! good copy of a leaf.
 
+use super::WriteOutcome;
 use super::allocator::{StoreAllocatorJob, table_name};
 use super::index::{IndexEntry, Location};
 use super::layout::{Put, SegmentRecord, StoreSegmentHeader, Tombstone};
-use super::shared::{StoreState, WriteOp, WriteOutcome};
+use super::shared::{StoreState, WriteOp};
 use super::table::SegmentTable;
 use super::writer::bytes_of;
 use super::{Store, StoreError, scan};

@@ -3,7 +3,7 @@
 
 use super::index::{DeletePlan, IndexEntry};
 use super::large::halt;
-use super::shared::{FileKey, StoreShared, WriteOp, WriteOutcome};
+use super::shared::{FileKey, StoreShared, WriteOp};
 use super::{DeleteOutcome, Store, StoreError};
 use crate::disk::remove_if_exists;
 use futures::channel::oneshot;
@@ -36,11 +36,7 @@ impl Store {
         }
         let (numbers, waits): (Vec<usize>, Vec<_>) = small.into_iter().unzip();
         for (number, outcome) in numbers.into_iter().zip(join_all(waits).await) {
-            outcomes[number] = match outcome.unwrap_or_else(|_| Err(self.shared.stopped_error()))? {
-                WriteOutcome::Done => DeleteOutcome::Done,
-                WriteOutcome::Absent => DeleteOutcome::Absent,
-                WriteOutcome::Conflict => DeleteOutcome::Conflict,
-            };
+            outcomes[number] = outcome.unwrap_or_else(|_| Err(self.shared.stopped_error()))?;
         }
         Ok(outcomes)
     }

@@ -1,6 +1,7 @@
 //! State shared by a store's handles and tasks: the index, open files and prepared segments. The state lock
 //! is held briefly, never across an await.
 
+use super::WriteOutcome;
 use super::holes::PendingHoles;
 use super::index::{Index, IndexEntry, Location};
 use super::layout::StoreSegmentHeader;
@@ -52,14 +53,6 @@ pub(super) enum WriteOp {
     },
     /// Rewrites a tombstone that is still needed after its segment is compacted.
     MoveTombstone(super::layout::Tombstone),
-}
-
-/// The result of a [`WriteOp`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum WriteOutcome {
-    Done,
-    Absent,
-    Conflict,
 }
 
 pub(super) struct QueuedOp {

@@ -4,10 +4,11 @@
 //! A failed write or sync stops the server, because the on-disk state is unknown. A full disk only fails the
 //! request.
 
+use super::WriteOutcome;
 use super::allocator::StoreAllocatorJob;
 use super::index::{DeletePlan, Location};
 use super::layout::{BATCH_HEADER_BYTES, RECORD_BYTES, SegmentRecord, StoreBatchEncoder, area_bytes};
-use super::shared::{QueuedOp, StoreSegment, StoreShared, WriteOp, WriteOutcome};
+use super::shared::{QueuedOp, StoreSegment, StoreShared, WriteOp};
 use super::{StoreError, allocator};
 use crate::error::StorageError;
 use bytes::Bytes;
