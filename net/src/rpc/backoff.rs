@@ -69,23 +69,13 @@ impl RetryBudget {
     }
 
     /// Takes a token for a retry. If none is left, the caller must delay the retry longer.
-    pub fn spend(&mut self) -> Spent {
-        match self.credits.checked_sub(u64::from(self.config.tries_per_token)) {
-            None => Spent::Nothing,
-            Some(left) => {
-                self.credits = left;
-                Spent::Token
-            }
-        }
+    pub fn try_spend(&mut self) -> bool {
+        let Some(left) = self.credits.checked_sub(u64::from(self.config.tries_per_token)) else {
+            return false;
+        };
+        self.credits = left;
+        true
     }
-}
-
-/// Whether a retry got a token.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Spent {
-    Token,
-    /// The bucket was empty.
-    Nothing,
 }
 
 #[cfg(test)]
@@ -110,7 +100,7 @@ mod tests {
     #[test]
     fn retries_are_a_bounded_share() {
         let mut budget = RetryBudget::new(RetryConfig { tokens_max: 3, tries_per_token: 4 });
-        let retries = |budget: &mut RetryBudget| (0..100).filter(|_| budget.spend() == Spent::Token).count();
+        let retries = |budget: &mut RetryBudget| (0..100).filter(|_| budget.try_spend()).count();
         assert_eq!(retries(&mut budget), 3);
         (0..3).for_each(|_| budget.tried());
         assert_eq!(retries(&mut budget), 0);

@@ -52,13 +52,6 @@ pub struct Breaker {
     state: BreakerState,
 }
 
-/// The effect of a failure on the breaker.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FailureEffect {
-    Counted,
-    Opened,
-}
-
 impl Breaker {
     pub fn new(config: BreakerConfig) -> Self {
         assert!(config.failures_max > 0, "failures_max must be positive");
@@ -95,22 +88,23 @@ impl Breaker {
         was_open
     }
 
-    pub fn failed(&mut self, now: Instant) -> FailureEffect {
+    /// Returns true if this failure opened the breaker.
+    pub fn failed(&mut self, now: Instant) -> bool {
         let cooldown = match self.state {
             BreakerState::Closed { failures } if failures + 1 < self.config.failures_max => {
                 self.state = BreakerState::Closed { failures: failures + 1 };
-                return FailureEffect::Counted;
+                return false;
             }
             BreakerState::Closed { .. } => self.config.cooldown_first.min(self.config.cooldown_max),
             // The call started before the cooldown, so its failure adds no information.
-            BreakerState::Open { .. } => return FailureEffect::Counted,
+            BreakerState::Open { .. } => return false,
             BreakerState::HalfOpen { cooldown, .. } => {
                 let max = plant!("breaker-cooldown-without-limit", self.config.cooldown_max, Duration::MAX);
                 cooldown.saturating_mul(2).min(max)
             }
         };
         self.state = BreakerState::Open { until: now + cooldown, cooldown };
-        FailureEffect::Opened
+        true
     }
 }
 
@@ -132,20 +126,20 @@ mod tests {
 
     fn fail_thrice(breaker: &mut Breaker) {
         let effects = [(); 3].map(|()| breaker.failed(at(0)));
-        assert_eq!(effects, [FailureEffect::Counted, FailureEffect::Counted, FailureEffect::Opened]);
+        assert_eq!(effects, [false, false, true]);
     }
 
     #[test]
     fn only_consecutive_failures_open_the_breaker() {
         let mut breaker = breaker();
         for _ in 0..5 {
-            assert_eq!(breaker.failed(at(0)), FailureEffect::Counted);
-            assert_eq!(breaker.failed(at(0)), FailureEffect::Counted);
+            assert!(!breaker.failed(at(0)));
+            assert!(!breaker.failed(at(0)));
             assert!(!breaker.succeeded());
         }
         breaker.failed(at(0));
         breaker.failed(at(0));
-        assert_eq!(breaker.failed(at(0)), FailureEffect::Opened);
+        assert!(breaker.failed(at(0)));
         assert_eq!(breaker.admit(at(99)), Err(at(100)));
     }
 
@@ -155,11 +149,11 @@ mod tests {
         fail_thrice(&mut breaker);
         assert_eq!(breaker.admit(at(100)), Ok(()));
         assert_eq!(breaker.admit(at(150)), Err(at(200)));
-        assert_eq!(breaker.failed(at(160)), FailureEffect::Opened);
+        assert!(breaker.failed(at(160)));
         // The cooldown doubles, up to the max.
         assert_eq!(breaker.admit(at(359)), Err(at(360)));
         assert_eq!(breaker.admit(at(360)), Ok(()));
-        assert_eq!(breaker.failed(at(400)), FailureEffect::Opened);
+        assert!(breaker.failed(at(400)));
         assert_eq!(breaker.admit(at(699)), Err(at(700)));
         assert_eq!(breaker.admit(at(700)), Ok(()));
         assert!(breaker.succeeded());
@@ -181,7 +175,7 @@ mod tests {
     fn late_failures_do_not_extend_the_cooldown() {
         let mut breaker = breaker();
         fail_thrice(&mut breaker);
-        assert_eq!(breaker.failed(at(90)), FailureEffect::Counted);
+        assert!(!breaker.failed(at(90)));
         assert_eq!(breaker.admit(at(100)), Ok(()));
     }
 }

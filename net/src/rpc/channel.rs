@@ -3,7 +3,7 @@
 //! [`super::breaker`] and [`super::liveness`]; [`super::link`] does the I/O.
 
 use super::backoff::BackoffConfig;
-use super::breaker::{Breaker, FailureEffect};
+use super::breaker::Breaker;
 use super::config::ChannelConfig;
 use super::flow::is_large;
 use super::link::{self, Disconnect};
@@ -370,7 +370,7 @@ impl ChannelState {
     }
 
     pub(super) fn failed(&mut self, now: Instant) {
-        if self.breaker.failed(now) == FailureEffect::Opened {
+        if self.breaker.failed(now) {
             probe!("rpc breaker opened");
         }
     }

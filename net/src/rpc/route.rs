@@ -1,7 +1,7 @@
 //! Chooses the server to call: follows leader hints, otherwise tries the servers round-robin, and backs off
 //! while all fail. Pure: takes failures and an rng, returns an address and a delay.
 
-use super::backoff::{RetryBudget, Spent};
+use super::backoff::RetryBudget;
 use super::status::{CallError, Code};
 use mooseng_core::env::Address;
 use mooseng_core::plant;
@@ -167,10 +167,7 @@ impl Route {
         if redirected && wait.is_zero() {
             return wait;
         }
-        match budget.spend() {
-            Spent::Token => wait,
-            Spent::Nothing => wait.max(self.long_wait(rng)),
-        }
+        if budget.try_spend() { wait } else { wait.max(self.long_wait(rng)) }
     }
 
     /// Records a failed call to `asked`, picks the next server (see [`Route::current`]), and returns the

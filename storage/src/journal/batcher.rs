@@ -19,21 +19,12 @@ pub(super) fn append_bytes_max(segment_bytes: u64, sector_bytes: u32) -> usize {
     stamp::capacity(segment_bytes - u64::from(sector_bytes)) as usize - OVERHEAD_BYTES
 }
 
-/// What to do with a queue of appends.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Next {
-    /// Write this many appends.
-    Take(usize),
-    /// The first append does not fit: switch to the next segment.
-    Rotate,
-}
-
 /// Picks how many queued appends form the next batch. They must fit into the `left` bytes of the segment.
-/// Only a batch of one append may exceed `batch_bytes_max`.
-pub(super) fn next(lengths: impl Iterator<Item = usize>, batch_bytes_max: usize, left: u64) -> Next {
+/// Only a batch of one append may exceed `batch_bytes_max`. `None` if the writer must switch to the next segment.
+pub(super) fn next(lengths: impl Iterator<Item = usize>, batch_bytes_max: usize, left: u64) -> Option<usize> {
     let left = usize::try_from(left).unwrap_or(usize::MAX);
     if left < OVERHEAD_BYTES {
-        return Next::Rotate;
+        return None;
     }
     let mut sum = OVERHEAD_BYTES;
     let mut count = 0;
@@ -41,14 +32,14 @@ pub(super) fn next(lengths: impl Iterator<Item = usize>, batch_bytes_max: usize,
         sum = sum.saturating_add(length);
         let fits = sum <= left;
         if count == 0 && !fits {
-            return Next::Rotate;
+            return None;
         }
         if !fits || (count > 0 && sum > batch_bytes_max) {
             break;
         }
         count += 1;
     }
-    Next::Take(count)
+    Some(count)
 }
 
 /// The max length of a batch at `offset` of a segment, without its stamps.
@@ -69,24 +60,24 @@ mod tests {
     fn a_batch_respects_batch_and_segment_limits() {
         let lengths = [100, 200, 300];
         let next = |bytes_max: usize, left: usize| next(lengths.into_iter(), bytes_max, left as u64);
-        assert_eq!(next(OVERHEAD_BYTES + 600, OVERHEAD_BYTES + 600), Next::Take(3));
-        assert_eq!(next(OVERHEAD_BYTES + 599, OVERHEAD_BYTES + 600), Next::Take(2));
-        assert_eq!(next(OVERHEAD_BYTES + 600, OVERHEAD_BYTES + 599), Next::Take(2));
-        assert_eq!(next(1, OVERHEAD_BYTES + 600), Next::Take(1), "one append is never too long for a batch");
-        assert_eq!(next(1, OVERHEAD_BYTES + 99), Next::Rotate);
-        assert_eq!(next(1, OVERHEAD_BYTES - 1), Next::Rotate);
+        assert_eq!(next(OVERHEAD_BYTES + 600, OVERHEAD_BYTES + 600), Some(3));
+        assert_eq!(next(OVERHEAD_BYTES + 599, OVERHEAD_BYTES + 600), Some(2));
+        assert_eq!(next(OVERHEAD_BYTES + 600, OVERHEAD_BYTES + 599), Some(2));
+        assert_eq!(next(1, OVERHEAD_BYTES + 600), Some(1), "one append is never too long for a batch");
+        assert_eq!(next(1, OVERHEAD_BYTES + 99), None);
+        assert_eq!(next(1, OVERHEAD_BYTES - 1), None);
     }
 
     #[test]
     fn an_empty_batch_needs_space_for_the_state_record() {
-        assert_eq!(next([].into_iter(), 1, OVERHEAD_BYTES as u64), Next::Take(0));
-        assert_eq!(next([].into_iter(), 1, OVERHEAD_BYTES as u64 - 1), Next::Rotate);
+        assert_eq!(next([].into_iter(), 1, OVERHEAD_BYTES as u64), Some(0));
+        assert_eq!(next([].into_iter(), 1, OVERHEAD_BYTES as u64 - 1), None);
     }
 
     #[test]
     fn the_longest_append_fits_an_empty_segment() {
         let longest = append_bytes_max(8_192, 4_096);
-        assert_eq!(next([longest].into_iter(), 1, stamp::capacity(4_096)), Next::Take(1));
-        assert_eq!(next([longest + 1].into_iter(), 1, stamp::capacity(4_096)), Next::Rotate);
+        assert_eq!(next([longest].into_iter(), 1, stamp::capacity(4_096)), Some(1));
+        assert_eq!(next([longest + 1].into_iter(), 1, stamp::capacity(4_096)), None);
     }
 }

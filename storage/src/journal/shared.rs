@@ -2,7 +2,7 @@
 //! wakers. The lock is held only briefly, never across an await.
 
 use super::Journal;
-use super::batcher::{self, Next};
+use super::batcher;
 use super::layout::SegmentHeader;
 use super::pins::Pins;
 use super::{JournalConfig, Position, StreamId};
@@ -261,7 +261,7 @@ impl JournalShared {
         let mut inner = self.inner.lock();
         let batch_bytes_max = if one_only { 0 } else { self.batch_bytes_max };
         let lengths = inner.queue.iter().map(|item| item.bytes);
-        let Next::Take(count) = batcher::next(lengths, batch_bytes_max, left) else { return None };
+        let count = batcher::next(lengths, batch_bytes_max, left)?;
         let items: Vec<Item> = inner.queue.drain(..count).collect();
         inner.queue_bytes -= items.iter().map(|item| item.bytes).sum::<usize>();
         if inner.queue_bytes < self.queue_bytes_max {

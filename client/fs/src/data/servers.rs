@@ -20,7 +20,7 @@ use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::chunk::{ChunkClient, PartOutcome, ReadPartReply, ReadPartRequest, ReportBadRequest};
-use mooseng_net::rpc::backoff::{RetryBudget, RetryConfig, Spent};
+use mooseng_net::rpc::backoff::{RetryBudget, RetryConfig};
 use mooseng_net::rpc::{CallError, Channel, Code, ReplyWatch};
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, BTreeSet};
@@ -137,7 +137,7 @@ impl ServerChannels {
     }
 
     pub(super) fn take_hedge_token(&self) -> bool {
-        self.lock().hedges.spend() == Spent::Token
+        self.lock().hedges.try_spend()
     }
 
     /// Records a complete read. `refunds` is the number of its hedges that have wasted nothing.
