@@ -9,9 +9,7 @@ impl<'a> Fields<'a> {
     }
 
     pub(crate) fn take(&mut self, len: usize) -> Option<&'a [u8]> {
-        let (front, rest) = self.0.split_at_checked(len)?;
-        self.0 = rest;
-        Some(front)
+        self.0.split_off(..len)
     }
 
     pub(crate) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {

@@ -49,18 +49,11 @@ pub struct Identity {
 /// The type of a server. Each role has its own server ID space.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    Metadata,
-    Chunks,
+    Metadata = 1,
+    Chunks = 2,
 }
 
 impl Role {
-    fn number(self) -> u64 {
-        match self {
-            Role::Metadata => 1,
-            Role::Chunks => 2,
-        }
-    }
-
     fn name(self) -> &'static str {
         match self {
             Role::Metadata => "a metadata server",
@@ -84,17 +77,13 @@ impl Role {
     }
 
     fn seal(self) -> Vec<u8> {
-        ROLE.seal(&self.number().to_le_bytes())
+        ROLE.seal(&(self as u64).to_le_bytes())
     }
 
     /// Decodes a role number, which may be unknown to this version.
     fn decode(bytes: &[u8]) -> Result<u64, EnvelopeError> {
         let (body, _) = ROLE.open(bytes)?;
-        let mut fields = Fields::new(body);
-        match (fields.u64(), fields.rest()) {
-            (Some(number), []) => Ok(number),
-            _ => Err(EnvelopeError::Broken),
-        }
+        body.try_into().map(u64::from_le_bytes).map_err(|_| EnvelopeError::Broken)
     }
 }
 
@@ -159,7 +148,7 @@ impl Identity {
         }
         let identity = identity.map_err(|fault| IDENTITY.explain(fault, &path))?;
         let role_matches = match stored_role {
-            Ok(number) => number == role.number(),
+            Ok(number) => number == role as u64,
             Err(EnvelopeError::Version(_)) => false,
             // Both copies are damaged.
             Err(EnvelopeError::Broken | EnvelopeError::Foreign) => {
@@ -195,10 +184,7 @@ impl Identity {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let mut body = [0; 16];
-        body[..8].copy_from_slice(&self.cluster.0.to_le_bytes());
-        body[8..].copy_from_slice(&self.server.0.to_le_bytes());
-        IDENTITY.seal(&body)
+        IDENTITY.seal([self.cluster.0, self.server.0].map(u64::to_le_bytes).as_flattened())
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, EnvelopeError> {

@@ -6,7 +6,6 @@
 
 use super::layout::SegmentHeader;
 use super::shared::{AllocatorJob, JournalShared, Segment};
-use super::writer;
 use super::{JournalConfig, Position};
 use crate::disk::open_if_exists;
 use crate::error::StorageError;
@@ -27,7 +26,6 @@ const RETIRED_FIRST: usize = 8;
 
 pub(super) struct Allocator {
     pub(super) env: Env,
-    pub(super) directory: String,
     pub(super) config: JournalConfig,
     pub(super) journal: [u8; 16],
     pub(super) shared: Arc<JournalShared>,
@@ -45,7 +43,7 @@ impl Allocator {
                 }
             };
             if let Err(error) = done {
-                return writer::halt(&self.env, &self.shared, &self.directory, &error);
+                return self.shared.halt(&self.env, error, "no segment can be prepared");
             }
         }
     }
@@ -61,7 +59,7 @@ impl Allocator {
             sleep(&self.env, Duration::from_millis(50)).await;
         }
         let header = header(&self.env, &self.config, self.journal, sequence, base, proven);
-        if let Some(file) = try_prepare(&self.env, &self.directory, &header, disk_full).await? {
+        if let Some(file) = try_prepare(&self.env, &self.shared.directory, &header, disk_full).await? {
             self.shared.add_prepared(Segment { file, header });
         } else {
             self.shared.on_no_space();
@@ -78,7 +76,7 @@ impl Allocator {
             {
                 self.prepare(next, base, proven, disk_full).await?;
             }
-            retire(&self.env, &self.directory, *sequence).await?;
+            retire(&self.env, &self.shared.directory, *sequence).await?;
         }
         Ok(())
     }

@@ -300,10 +300,8 @@ impl<'a> JournalOpening<'a> {
         proven_written: Position,
         issue: Option<TailIssue>,
     ) {
-        let directory = self.directory.to_owned();
         let writer = Writer {
             env: self.env.clone(),
-            directory: directory.clone(),
             shared: shared.clone(),
             segment,
             end,
@@ -313,7 +311,7 @@ impl<'a> JournalOpening<'a> {
             idle_timer: None,
         };
         let (env, config, journal) = (self.env.clone(), self.config, self.journal);
-        let allocator = Allocator { env, directory, config, journal, shared: shared.clone() };
+        let allocator = Allocator { env, config, journal, shared: shared.clone() };
         self.env.spawn("journal writer", writer.run());
         self.env.spawn("journal allocator", allocator.run());
     }

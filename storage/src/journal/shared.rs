@@ -9,10 +9,11 @@ use super::{JournalConfig, Position, StreamId};
 use crate::error::StorageError;
 use bytes::Bytes;
 use futures::channel::oneshot;
-use mooseng_core::env::File;
+use mooseng_core::env::{Env, File};
 use mooseng_core::plant;
 use mooseng_core::sync::Mutex;
 use std::collections::VecDeque;
+use std::fmt::Display;
 use std::future::{Future, poll_fn};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -366,6 +367,13 @@ impl JournalShared {
         for item in queue {
             let _ = item.done.send(Err(stopped(why)));
         }
+    }
+
+    /// Stops the journal and the server after a disk error.
+    pub(super) fn halt(&self, env: &Env, error: impl Display, consequence: &str) {
+        let why = format!("journal {}: {error}", self.directory);
+        self.stop(&why);
+        env.halt(format!("{why}; {consequence}, so this server stops"));
     }
 
     fn close(&self) {

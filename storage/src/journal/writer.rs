@@ -8,7 +8,6 @@ use super::batcher;
 use super::layout::{BatchEncoder, JournalState, TailIssue};
 use super::shared::{Item, JournalRequest, JournalShared, Outcome, Segment, Work};
 use super::{Position, StreamId};
-use crate::error::StorageError;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
@@ -26,7 +25,6 @@ type Timer = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 pub(super) struct Writer {
     pub(super) env: Env,
-    pub(super) directory: String,
     pub(super) shared: Arc<JournalShared>,
     pub(super) segment: Segment,
     /// Where the next batch goes.
@@ -61,7 +59,7 @@ impl Writer {
             match done {
                 Ok(true) => {}
                 Ok(false) => return self.shared.stop("it was closed"),
-                Err(error) => return self.fail(&error),
+                Err(error) => return self.shared.halt(&self.env, error, "what reached the disk is unknown"),
             }
         }
     }
@@ -196,22 +194,9 @@ impl Writer {
         self.acknowledge(batch);
         self.segment.file.sync().await.map(|()| true)
     }
-
-    fn fail(&self, error: &DiskError) {
-        let why = format!("journal {}: {error}", self.directory);
-        self.shared.stop(&why);
-        self.env.halt(format!("{why}; what reached the disk is unknown, so this server stops"));
-    }
 }
 
 /// Passes a sync result through. Exists as the site of a planted bug.
 fn check_sync(synced: Result<(), DiskError>) -> Result<(), DiskError> {
     plant!("journal-sync-error-ignored", synced, synced.or(Ok(())))
-}
-
-/// Stops the journal and the server after an allocator error.
-pub(super) fn halt(env: &Env, shared: &JournalShared, directory: &str, error: &StorageError) {
-    let why = format!("journal {directory}: {error}");
-    shared.stop(&why);
-    env.halt(format!("{why}; no segment can be prepared, so this server stops"));
 }

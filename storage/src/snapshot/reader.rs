@@ -22,7 +22,6 @@ pub struct SnapshotReader {
     /// Hash of the data that [`SnapshotReader::next`] has returned so far.
     hasher: blake3::Hasher,
     next: u64,
-    checked: bool,
 }
 
 impl SnapshotReader {
@@ -68,7 +67,7 @@ impl SnapshotReader {
             return Err(damaged(&path, "its length does not match its footer"));
         }
         let hasher = header.hasher();
-        let reader = Self { file, path, offsets, root: footer.root, hasher, next: 0, checked: false };
+        let reader = Self { file, path, offsets, root: footer.root, hasher, next: 0 };
         Ok((reader, header.into_manifest(&footer)))
     }
 
@@ -76,10 +75,9 @@ impl SnapshotReader {
     /// must not trust the image before it gets `None`.
     pub async fn next(&mut self) -> Result<Option<Bytes>, StorageError> {
         if self.next == self.offsets.blocks() {
-            if !self.checked && self.hasher.finalize() != self.root {
+            if self.hasher.finalize() != self.root {
                 return Err(damaged(&self.path, "its blocks are intact but do not match the root hash"));
             }
-            self.checked = true;
             return Ok(None);
         }
         let data = self.block(self.next).await?;

@@ -102,7 +102,7 @@ impl PartUpload {
         match self.file.write_at(u64::from(offset), data).await {
             Ok(()) => Ok(()),
             Err(DiskError::NoSpace { .. }) => Err(StoreError::NoSpace),
-            Err(error) => Err(self.halt(error)),
+            Err(error) => Err(halt(&self.store.shared, error)),
         }
     }
 
@@ -175,7 +175,7 @@ impl PartUpload {
                 self.discard().await?;
                 return Err(StoreError::NoSpace);
             }
-            Err(error) => return Err(self.halt(error)),
+            Err(error) => return Err(halt(&self.store.shared, error)),
         }
         shared.lock().large_counts[self.directory as usize] += 1;
         plant!("chunk-index-forgets-large-part", shared.lock().index.insert(part, entry), ());
@@ -188,10 +188,6 @@ impl PartUpload {
         // Only a cancelled call leaves the file to the allocator, which halts at an error.
         self.closed = true;
         Ok(removed?)
-    }
-
-    fn halt(&self, error: DiskError) -> StoreError {
-        halt(&self.store.shared, error)
     }
 }
 

@@ -75,7 +75,22 @@ impl Store {
         progress: &(dyn Fn(u32) + Sync),
     ) -> Result<(Self, OpenedStore), StorageError> {
         config.check()?;
-        let mut opening = StoreOpening::new(env, directory, config, progress);
+        let mut opening = StoreOpening {
+            env,
+            directory,
+            config,
+            progress,
+            tables_read: 0,
+            sequences: BTreeSet::new(),
+            tables: BTreeSet::new(),
+            store: None,
+            replay: IndexReplay::default(),
+            cache: None,
+            scanned: BTreeMap::new(),
+            last_batch: None,
+            unreadable: 0,
+            opened: OpenedStore::default(),
+        };
         opening.list().await?;
         let large = opening.list_large().await?;
         // The listed directory entries may not be durable yet.
@@ -123,30 +138,6 @@ struct StoreOpening<'a> {
 }
 
 impl<'a> StoreOpening<'a> {
-    fn new(
-        env: &'a Env,
-        directory: &'a str,
-        config: StoreConfig,
-        progress: &'a (dyn Fn(u32) + Sync),
-    ) -> Self {
-        Self {
-            env,
-            directory,
-            config,
-            progress,
-            tables_read: 0,
-            sequences: BTreeSet::new(),
-            tables: BTreeSet::new(),
-            store: None,
-            replay: IndexReplay::default(),
-            cache: None,
-            scanned: BTreeMap::new(),
-            last_batch: None,
-            unreadable: 0,
-            opened: OpenedStore::default(),
-        }
-    }
-
     fn path(&self, name: &str) -> String {
         join(self.directory, name)
     }
@@ -399,15 +390,15 @@ impl<'a> StoreOpening<'a> {
         for deleted in &recently_deleted {
             state.holes.add(&self.config, deleted);
         }
-        let directory = self.directory.to_owned();
-        let shared = Arc::new(StoreShared::new(
-            self.env.clone(),
-            directory,
-            self.config.clone(),
+        let shared = Arc::new(StoreShared {
+            env: self.env.clone(),
+            directory: self.directory.to_owned(),
+            config: self.config.clone(),
             store,
-            state,
-            self.cache.take(),
-        ));
+            preparing: ().into(),
+            housekeeping: self.cache.take().into(),
+            state: state.into(),
+        });
         let opened = std::mem::take(&mut self.opened);
         for Damage { file, what } in &opened.damage {
             self.env.note(Event::Note(format!("{file}: {what}")));

@@ -77,7 +77,7 @@ pub(super) struct StoreShared {
     pub(super) preparing: futures::lock::Mutex<()>,
     /// Held while tables are written, holes are punched and segments are removed.
     pub(super) housekeeping: futures::lock::Mutex<Option<TableCache>>,
-    state: Mutex<StoreState>,
+    pub(super) state: Mutex<StoreState>,
 }
 
 /// A file that parts are read from.
@@ -152,18 +152,6 @@ impl Drop for Reservation {
 }
 
 impl StoreShared {
-    pub(super) fn new(
-        env: Env,
-        directory: String,
-        config: StoreConfig,
-        store: [u8; 16],
-        state: StoreState,
-        cache: Option<TableCache>,
-    ) -> Self {
-        let (preparing, housekeeping) = (futures::lock::Mutex::new(()), futures::lock::Mutex::new(cache));
-        Self { env, directory, config, store, preparing, housekeeping, state: Mutex::new(state) }
-    }
-
     /// Locks the state. Ignores poisoning, because no change under the lock is left half done.
     pub(super) fn lock(&self) -> MutexGuard<'_, StoreState> {
         self.state.lock()
