@@ -1,7 +1,7 @@
 //! Exports, keys and tags.
 
 use super::field::{Malformed, inode, required};
-use super::table::{Field, enums};
+use super::table::{Field, enums, fields, messages};
 use crate::proto::exports as proto;
 use bytes::Bytes;
 use mooseng_core::capability::{Key, Tagged};
@@ -15,22 +15,13 @@ enums! {
     Squash { None, Root, All }
 }
 
-impl From<ExportRule> for proto::ExportRule {
-    fn from(ExportRule { writable, squash, uid, gid, denied, history, audit, quotas }: ExportRule) -> Self {
-        Self { writable, squash: squash.put(), uid, gid, denied: denied.bits(), history, audit, quotas }
-    }
+messages! {
+    "rule" => ExportRule { writable, denied, squash, uid, gid, history, audit, quotas }
 }
 
-impl TryFrom<proto::ExportRule> for ExportRule {
-    type Error = Malformed;
-
-    fn try_from(rule: proto::ExportRule) -> Result<Self, Malformed> {
-        let proto::ExportRule { writable, squash, uid, gid, denied, history, audit, quotas } = rule;
-        let denied = Operations::new(denied)
-            .ok_or_else(|| Malformed::new("rule.denied", "has an unknown operation"))?;
-        let squash = Field::take("rule.squash", squash)?;
-        Ok(Self { writable, squash, uid, gid, denied, history, audit, quotas })
-    }
+fields! {
+    Operations as u32: |denied| denied.bits(),
+        |field, wire| Operations::new(wire).ok_or_else(|| Malformed::new(field, "has an unknown operation"));
 }
 
 impl From<&Export> for proto::Export {
@@ -41,7 +32,7 @@ impl From<&Export> for proto::Export {
             principal,
             root: root.raw(),
             path: path.clone(),
-            rule: Some((*rule).into()),
+            rule: Some(rule.into()),
             classes: classes.clone(),
             broker,
         }

@@ -1,37 +1,23 @@
 //! File locks.
 
 use super::Malformed;
-use super::field::{required, unknown};
+use super::field::required;
+use super::table::{Field, enums, messages};
 use crate::proto::namespace as proto;
 use mooseng_core::namespace::{FileLock, HeldRange, LockKind, LockOwner, LockRange};
 
-impl From<LockOwner> for proto::LockOwner {
-    fn from(owner: LockOwner) -> Self {
-        let kind = match owner.kind {
-            LockKind::Flock => proto::LockKind::Flock,
-            LockKind::Fcntl => proto::LockKind::Fcntl,
-        };
-        Self { kind: kind as i32, number: owner.number }
-    }
+enums! {
+    LockKind { Flock, Fcntl }
 }
 
-impl TryFrom<proto::LockOwner> for LockOwner {
-    type Error = Malformed;
-
-    fn try_from(owner: proto::LockOwner) -> Result<Self, Malformed> {
-        let kind = match proto::LockKind::try_from(owner.kind) {
-            Ok(proto::LockKind::Flock) => LockKind::Flock,
-            Ok(proto::LockKind::Fcntl) => LockKind::Fcntl,
-            Ok(proto::LockKind::Unspecified) | Err(_) => return unknown("lock_owner.kind", owner.kind),
-        };
-        Ok(Self { kind, number: owner.number })
-    }
+messages! {
+    "lock_owner" => LockOwner { kind, number }
 }
 
 impl From<&FileLock> for proto::FileLock {
     fn from(lock: &FileLock) -> Self {
         let HeldRange { range, exclusive, pid } = lock.held;
-        Self { owner: Some(lock.owner.into()), first: range.first(), last: range.last(), exclusive, pid }
+        Self { owner: Some((&lock.owner).into()), first: range.first(), last: range.last(), exclusive, pid }
     }
 }
 

@@ -58,7 +58,7 @@ oneof! {
         Op::Batch(batch) => proto::op::Kind::Batch(proto::LocalBatch::from(&**batch)),
         Op::Unlock { inode, owner, range } => proto::op::Kind::Unlock(proto::Unlock {
             inode: inode.put(),
-            owner: Some((*owner).into()),
+            owner: Some(owner.into()),
             first: range.first(),
             last: range.last(),
         }),

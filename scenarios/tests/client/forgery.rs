@@ -105,7 +105,7 @@ impl Client {
             classes: Vec::new(),
             name: "forger".into(),
             path: "/".into(),
-            rule: Some(rule.into()),
+            rule: Some((&rule).into()),
             broker: String::new(),
         };
         let mut route = LeaderRoute::new(operator, metadata_addresses(), ChannelConfig::default(), CALL_MAX);

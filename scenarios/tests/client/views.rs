@@ -153,7 +153,7 @@ impl Operator {
             classes: Vec::new(),
             name: rule.history.to_string(),
             path: path.into(),
-            rule: Some(rule.into()),
+            rule: Some((&rule).into()),
             broker: String::new(),
         };
         let grant =

@@ -50,7 +50,7 @@ pub(crate) async fn create(admin: &Admin, command: ExportCreate) -> Result<Outco
     let names: Vec<&[u8]> = path.names().iter().map(|name| name.as_bytes()).collect();
     let path = Bytes::from([b"/", &names.join(&b'/')[..]].concat());
     let broker = broker.map(|broker| broker.to_string()).unwrap_or_default();
-    let request = GrantExportRequest { name, path, rule: Some(rule.into()), broker, classes };
+    let request = GrantExportRequest { name, path, rule: Some((&rule).into()), broker, classes };
     let reply = call!(admin.leader(), ExportsClient::grant_export, request)?;
     let export = export_of(reply.export)?;
     let name = export.name().to_owned();

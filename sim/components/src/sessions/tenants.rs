@@ -129,7 +129,7 @@ async fn grant(env: Env, tenant: &str, classes: Vec<String>) -> Checked<Principa
     let request = GrantExportRequest {
         name: tenant.into(),
         path: [b"/", name(0).as_bytes()].concat().into(),
-        rule: Some(ExportRule { writable: true, ..ExportRule::default() }.into()),
+        rule: Some((&ExportRule { writable: true, ..ExportRule::default() }).into()),
         classes,
         ..GrantExportRequest::default()
     };

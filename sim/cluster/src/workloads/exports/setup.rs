@@ -156,7 +156,7 @@ pub(super) async fn grant(
     let request = &GrantExportRequest {
         name,
         path: format!("/{}", area.name()).into(),
-        rule: Some(rule.into()),
+        rule: Some((&rule).into()),
         ..GrantExportRequest::default()
     };
     let reply =

@@ -99,7 +99,7 @@ impl HostsRun<'_, '_> {
         let request = GrantExportRequest {
             name: name.to_owned(),
             path: Bytes::from_static(b"/"),
-            rule: Some(ExportRule::default().into()),
+            rule: Some((&ExportRule::default()).into()),
             broker: broker.to_owned(),
             classes: Vec::new(),
         };

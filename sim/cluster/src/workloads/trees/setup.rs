@@ -97,7 +97,7 @@ async fn grant(env: &Env, config: &MountConfig, name: &str, path: &str) -> Princ
     let request = &GrantExportRequest {
         name: name.to_owned(),
         path: path.to_owned().into(),
-        rule: Some(rule.into()),
+        rule: Some((&rule).into()),
         ..GrantExportRequest::default()
     };
     let mut route = LeaderRoute::new(env, config.session.servers.clone(), config.session.channel, CALL_MAX);
