@@ -14,6 +14,7 @@ use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::env::ObjectRange;
 use mooseng_core::id::{PartId, SliceId, Slot};
+use mooseng_net::hosts::{from_hex, to_hex};
 use std::ops::Range;
 
 pub(super) const PARTS_PREFIX: &str = "parts/";
@@ -48,12 +49,7 @@ pub(super) fn slice_of_object(name: &str) -> Option<SliceId> {
 }
 
 pub(super) fn tag(content: ContentId) -> String {
-    content.0.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn content_of(tag: &str) -> Option<ContentId> {
-    let byte = |at: usize| u8::from_str_radix(tag.get(at..at + 2)?, 16).ok();
-    ContentId::decode(&(0..tag.len()).step_by(2).map(byte).collect::<Option<Vec<u8>>>()?)
+    to_hex(&content.0)
 }
 
 pub(super) fn part_length(object_bytes: u64) -> u32 {
@@ -93,7 +89,7 @@ pub(super) fn decode(part: PartId, offset: u32, read: &ObjectRange) -> Leaves {
         data: data.into(),
         sums,
         part_length: part_length(read.object_bytes),
-        content_id: content_of(&read.tag).map(ContentId::encode).unwrap_or_default(),
+        content_id: from_hex(&read.tag).map(|id| ContentId(id).encode()).unwrap_or_default(),
     }
 }
 

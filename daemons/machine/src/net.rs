@@ -20,6 +20,7 @@ use mooseng_core::env::{
 use mooseng_core::identity::{
     Certificate, Claims, Credential, Fingerprint, ForeignRegion, IdentityError, Trust,
 };
+use mooseng_core::placement::host_of;
 use secure::{REMOTE, Secured};
 use std::io;
 use std::net::SocketAddr;
@@ -135,8 +136,7 @@ impl<S: Streams> Net for TcpNet<S> {
         let refuse = |what: String| NetError::Listen { address: address.clone(), what };
         let bound = self.streams.bind(address.as_str()).await;
         let (listener, port) = bound.map_err(|error| refuse(describe_listen_error(&error)))?;
-        let host = address.as_str().rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
-        let address = Address::new(format!("{host}:{port}"));
+        let address = Address::new(format!("{}:{port}", host_of(address.as_str())));
         let (buffers, keyring) = (self.buffers.clone(), self.keyring.clone());
         Ok(Box::new(TcpListener::<S> {
             listener,

@@ -9,7 +9,7 @@ use super::header::Header;
 use super::hello::{self, LocalHello, Negotiated, Versions};
 use super::link::{self, Connected, Halves};
 use super::method::{CallReply, Handler, Method};
-use super::peer_log::{PeerLog, host_of};
+use super::peer_log::PeerLog;
 use super::relay::Relay;
 use super::reply_queue::ReplyQueue;
 use super::status::Status;
@@ -21,6 +21,7 @@ use mooseng_core::env::{
     Address, Arrival, Body, Conn, Env, Frame, FrameReceiver, FrameSender, NetError, timeout,
 };
 use mooseng_core::identity::{Claims, Role, Trust};
+use mooseng_core::placement::host_of;
 use mooseng_core::telemetry::{ServerTimes, Span};
 use mooseng_core::{plant, probe};
 use std::future::{Future, poll_fn};
@@ -120,7 +121,7 @@ impl<H: Handler> ServerConnection<H> {
         let pool = self.admission.of(caller.as_ref());
         let slot = pool
             .admit(
-                host_of(&self.peer),
+                host_of(self.peer.as_str()),
                 caller.as_ref().map(|caller| PrincipalId::of(&caller.principal)),
                 self.env.clock().now(),
             )

@@ -4,6 +4,7 @@
 
 use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::event::Event;
+use mooseng_core::placement::host_of;
 use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
@@ -40,7 +41,7 @@ impl LogWindow {
             (self.end, self.lines) = (now + WINDOW, BTreeMap::new());
         }
         // Ignore the port: it differs for each connection.
-        let host = host_of(peer);
+        let host = host_of(peer.as_str());
         let tracked = self.lines.contains_key(host) || self.lines.len() < HOSTS_MAX;
         let logged = if tracked { Some(self.lines.entry(host.to_owned()).or_default()) } else { None };
         if let Some(lines) = logged
@@ -81,10 +82,6 @@ impl PeerLog {
             }
         }
     }
-}
-
-pub(super) fn host_of(peer: &Address) -> &str {
-    peer.as_str().rsplit_once(':').map_or(peer.as_str(), |(host, _)| host)
 }
 
 #[cfg(test)]
