@@ -304,7 +304,7 @@ impl Disk for RealDisk {
                 root.failures.clear(inode);
             }
             let file = DroppedOn::new(file, root.gate.has_neighbours().then(|| pool.clone()));
-            Ok(RealFile::new(FileInner { file, inode, path: path.to_owned(), root, pool }))
+            Ok(RealFile(Arc::new(FileInner { file, inode, path: path.to_owned(), root, pool })))
         });
         Ok(Arc::new(opening.await?))
     }

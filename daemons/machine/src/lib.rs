@@ -96,7 +96,6 @@ impl Deref for RealEnv {
 }
 
 struct RealMachine {
-    clock: BootClock,
     disk: Arc<dyn Disk>,
     file_system: u64,
     net: TcpNet<Tcp>,
@@ -105,6 +104,22 @@ struct RealMachine {
     long_jobs: ThreadPool,
     log: Arc<Log>,
     halt: Halt,
+}
+
+impl RealMachine {
+    /// The same machine, on a network without a credential.
+    fn with_new_net(&self) -> Self {
+        Self {
+            disk: self.disk.clone(),
+            file_system: self.file_system,
+            net: TcpNet::new(Tcp),
+            runtime: self.runtime.clone(),
+            compute: self.compute.clone(),
+            long_jobs: self.long_jobs.clone(),
+            log: self.log.clone(),
+            halt: self.halt.clone(),
+        }
+    }
 }
 
 impl RealEnv {
@@ -130,37 +145,20 @@ impl RealEnv {
 
     /// An `Env` with another identity. It shares the disk, the threads and the log.
     pub fn acting_as(&self, credential: &Credential) -> Result<Self, IdentityError> {
-        let net = TcpNet::new(Tcp);
-        net.adopt(credential)?;
-        net.keyring().log_refusals_to(self.machine.log.clone());
-        let RealMachine { disk, runtime, compute, long_jobs, log, halt, .. } = &*self.machine;
-        Ok(Self::on(RealMachine {
-            clock: BootClock,
-            disk: disk.clone(),
-            file_system: self.machine.file_system,
-            net,
-            runtime: runtime.clone(),
-            compute: compute.clone(),
-            long_jobs: long_jobs.clone(),
-            log: log.clone(),
-            halt: halt.clone(),
-        }))
+        let machine = self.machine.with_new_net();
+        machine.net.adopt(credential)?;
+        machine.net.keyring().log_refusals_to(machine.log.clone());
+        Ok(Self::on(machine))
     }
 
     /// An `Env` for a disk cache, with a private directory and other threads.
     pub fn for_cache(&self, location: CacheLocation) -> io::Result<Env> {
         let runtime = CACHE_RUNTIME.as_ref().map_err(|error| io::Error::other(error.to_string()))?;
-        let RealMachine { compute, long_jobs, log, halt, .. } = &*self.machine;
         let machine = RealMachine {
-            clock: BootClock,
             disk: Arc::new(disk::CacheDisk::new(location)),
             file_system: 0,
-            net: TcpNet::new(Tcp),
             runtime: runtime.handle().clone(),
-            compute: compute.clone(),
-            long_jobs: long_jobs.clone(),
-            log: log.clone(),
-            halt: halt.clone(),
+            ..self.machine.with_new_net()
         };
         Ok(Self::on(machine).handle())
     }
@@ -215,7 +213,6 @@ impl RealEnv {
         let (net, log) = (TcpNet::new(Tcp), Arc::new(Log::start()));
         net.keyring().log_refusals_to(log.clone());
         Ok(Self::on(RealMachine {
-            clock: BootClock,
             file_system: disk.file_system(),
             disk: Arc::new(disk),
             net,
@@ -263,7 +260,7 @@ impl Machine for RealMachine {
     }
 
     fn clock(&self) -> &dyn Clock {
-        &self.clock
+        &BootClock
     }
 
     fn disk(&self) -> &dyn Disk {

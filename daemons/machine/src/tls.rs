@@ -52,14 +52,11 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
 });
 
 /// AWS-LC uses the vector instructions for AES only with AVX-512. The crate `ring` also uses them with AVX2.
-#[cfg(target_arch = "x86_64")]
 fn is_ring_faster() -> bool {
-    is_x86_feature_detected!("vaes") && !is_x86_feature_detected!("avx512f")
-}
-
-#[cfg(not(target_arch = "x86_64"))]
-fn is_ring_faster() -> bool {
-    false
+    cfg_select! {
+        target_arch = "x86_64" => is_x86_feature_detected!("vaes") && !is_x86_feature_detected!("avx512f"),
+        _ => false,
+    }
 }
 
 /// The current credential of a process. Clones share it.

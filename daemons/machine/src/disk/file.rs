@@ -136,13 +136,9 @@ fn timed<T>(operation: &'static str, call: impl FnOnce() -> T) -> T {
 }
 
 #[derive(Clone)]
-pub struct RealFile(Arc<FileInner>);
+pub struct RealFile(pub(super) Arc<FileInner>);
 
 impl RealFile {
-    pub(super) fn new(handle: FileInner) -> Self {
-        Self(Arc::new(handle))
-    }
-
     async fn read(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
         match self.0.read_cached(offset, len) {
             Some(bytes) => Ok(bytes),

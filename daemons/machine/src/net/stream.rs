@@ -41,8 +41,7 @@ pub trait Streams: Sized + Send + Sync + 'static {
     ) -> impl Future<Output = io::Result<(Halves<Self>, SocketAddr)>> + Send;
 
     /// The local and the remote address, if the stream is a socket of this kernel.
-    fn addresses(reader: &Self::Reader) -> Option<(SocketAddr, SocketAddr)> {
-        let _ = reader;
+    fn addresses(_reader: &Self::Reader) -> Option<(SocketAddr, SocketAddr)> {
         None
     }
 
@@ -55,14 +54,10 @@ pub trait Streams: Sized + Send + Sync + 'static {
     }
 
     /// Shuts down both directions, if the transport supports that.
-    fn abort_writer(writer: &Self::Writer) {
-        let _ = writer;
-    }
+    fn abort_writer(_writer: &Self::Writer) {}
 
     /// As [`Self::abort_writer`].
-    fn abort_reader(reader: &Self::Reader) {
-        let _ = reader;
-    }
+    fn abort_reader(_reader: &Self::Reader) {}
 }
 
 pub(super) async fn copy_extent(
