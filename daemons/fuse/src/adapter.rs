@@ -61,6 +61,11 @@ const NEGATIVE_ENTRY: FileAttr = FileAttr {
 
 pub(super) type MountRef = Arc<Subtree>;
 
+/// One attempt at a request.
+pub(super) trait Work<T>: Future<Output = Result<T, FsError>> + Send + 'static {}
+
+impl<T, F: Future<Output = Result<T, FsError>> + Send + 'static> Work<T> for F {}
+
 pub(super) struct Adapter {
     pub(super) env: RealEnv,
     pub(super) mount: MountRef,
@@ -113,35 +118,28 @@ impl Adapter {
     ///
     /// Cancelling is safe: a change either takes effect or does not. Work that completes immediately stays on
     /// the FUSE thread; work that has to wait moves to its own task.
-    pub(super) fn serve<T, F>(
+    pub(super) fn serve<T: Send + 'static, F: Work<T>>(
         &self,
         request: &Request,
         work: impl Fn(MountRef, Caller) -> F + Send + Sync + 'static,
         respond: impl FnOnce(Result<T, Errno>) + Send + 'static,
-    ) where
-        T: Send + 'static,
-        F: Future<Output = Result<T, FsError>> + Send + 'static,
-    {
-        self.serve_until(request, self.deadline_or_signal(request), work, respond);
+    ) {
+        self.serve_until(request, Checked::Nothing, self.deadline_or_signal(request), work, respond);
     }
 
     /// Like [`Self::serve_with`], for a request that a capability may permit.
-    pub(super) fn serve_checked<A, T, F>(
+    pub(super) fn serve_checked<A: Clone + Send + Sync + 'static, T: Send + 'static, F: Work<T>>(
         &self,
         request: &Request,
         checked: Checked,
         args: Result<A, FsError>,
         work: impl Fn(MountRef, Caller, A) -> F + Send + Sync + 'static,
         respond: impl FnOnce(Result<T, Errno>) + Send + 'static,
-    ) where
-        A: Clone + Send + Sync + 'static,
-        T: Send + 'static,
-        F: Future<Output = Result<T, FsError>> + Send + 'static,
-    {
+    ) {
         match args {
             Ok(args) => {
                 let work = move |mount, caller| work(mount, caller, args.clone());
-                self.run(request, checked, self.deadline_or_signal(request), work, respond);
+                self.serve_until(request, checked, self.deadline_or_signal(request), work, respond);
             }
             Err(error) => respond(Err(errno(&error))),
         }
@@ -162,30 +160,14 @@ impl Adapter {
     }
 
     /// Like [`Self::serve`], but `interrupted` decides when to give up and with which error.
-    pub(super) fn serve_until<T, F>(
-        &self,
-        request: &Request,
-        interrupted: impl Future<Output = Errno> + Send + 'static,
-        work: impl Fn(MountRef, Caller) -> F + Send + Sync + 'static,
-        respond: impl FnOnce(Result<T, Errno>) + Send + 'static,
-    ) where
-        T: Send + 'static,
-        F: Future<Output = Result<T, FsError>> + Send + 'static,
-    {
-        self.run(request, Checked::Nothing, interrupted, work, respond);
-    }
-
-    fn run<T, F>(
+    pub(super) fn serve_until<T: Send + 'static, F: Work<T>>(
         &self,
         request: &Request,
         checked: Checked,
         interrupted: impl Future<Output = Errno> + Send + 'static,
         work: impl Fn(MountRef, Caller) -> F + Send + Sync + 'static,
         respond: impl FnOnce(Result<T, Errno>) + Send + 'static,
-    ) where
-        T: Send + 'static,
-        F: Future<Output = Result<T, FsError>> + Send + 'static,
-    {
+    ) {
         let began_in_fallback = self.mount.has_fallen_back();
         let mount = self.mount.clone();
         let process = Process::of(request);
@@ -218,46 +200,37 @@ impl Adapter {
 
     /// Like [`Self::serve`], but passes a clone of `args` to each attempt. Invalid arguments fail
     /// immediately.
-    pub(super) fn serve_with<A, T, F>(
+    pub(super) fn serve_with<A: Clone + Send + Sync + 'static, T: Send + 'static, F: Work<T>>(
         &self,
         request: &Request,
         args: Result<A, FsError>,
         work: impl Fn(MountRef, Caller, A) -> F + Send + Sync + 'static,
         respond: impl FnOnce(Result<T, Errno>) + Send + 'static,
-    ) where
-        A: Clone + Send + Sync + 'static,
-        T: Send + 'static,
-        F: Future<Output = Result<T, FsError>> + Send + 'static,
-    {
+    ) {
         self.serve_checked(request, Checked::Nothing, args, work, respond);
     }
 
     /// Like [`Self::serve_with`], for a change that may be reserved for an owner.
-    pub(super) fn serve_change<T, F>(
+    pub(super) fn serve_change<T: Send + 'static, F: Work<T>>(
         &self,
         request: &Request,
         op: Result<Op, FsError>,
         work: impl Fn(MountRef, Caller, Op) -> F + Send + Sync + 'static,
         respond: impl FnOnce(Result<T, Errno>) + Send + 'static,
-    ) where
-        T: Send + 'static,
-        F: Future<Output = Result<T, FsError>> + Send + 'static,
-    {
+    ) {
         let checked = op.clone().map_or(Checked::Nothing, |op| Checked::Change(Box::new(op)));
         self.serve_checked(request, checked, op, work, respond);
     }
 
     /// Like [`Self::serve_with`], for requests that reply with a directory entry.
-    pub(super) fn serve_entry<F>(
+    pub(super) fn serve_entry<F: Work<Attr>>(
         &self,
         request: &Request,
         checked: Checked,
         entry_key: EntryKey,
         work: impl Fn(MountRef, Caller, (InodeId, Name)) -> F + Send + Sync + 'static,
         reply: ReplyEntry,
-    ) where
-        F: Future<Output = Result<Attr, FsError>> + Send + 'static,
-    {
+    ) {
         let (replier, key) = (self.replier(), entry_key.clone());
         self.serve_checked(request, checked, entry_key, work, move |result| {
             replier.entry(reply, &key, result)

@@ -236,7 +236,7 @@ impl Adapter {
             let exited = process.exited().map(|()| Errno::EINTR);
             select(pin!(deadline_or_signal), pin!(exited)).await.factor_first().0
         };
-        self.serve_until(request, interrupted, work, move |result| match result {
+        self.serve_until(request, Checked::Nothing, interrupted, work, move |result| match result {
             Ok(bytes) => {
                 count_read(&bytes);
                 reply.data(&bytes);

@@ -519,7 +519,7 @@ impl Filesystem for Adapter {
         let work = move |mount: MountRef, _| async move { mount.release(HandleId(fh.0)).await };
         let calls = self.lock_calls.clone();
         calls.begin_release(ino, HandleId(fh.0));
-        self.serve_until(request, std::future::pending(), work, move |result| {
+        self.serve_until(request, Checked::Nothing, std::future::pending(), work, move |result| {
             calls.end_release(ino, HandleId(fh.0));
             reply_empty(reply, result);
         });

@@ -4,6 +4,7 @@
 //! request that meets a conflict waits for the closes before it, and asks again.
 
 use super::adapter::{Adapter, MountRef};
+use super::privilege::Checked;
 use fuser::{Errno, INodeNo, LockType, ReplyEmpty, ReplyLock, Request, RequestId};
 use mooseng_client::mount::{FsError, HandleId};
 use mooseng_core::namespace::{FileLock, HeldRange, LockOwner, LockRange, Refusal};
@@ -170,7 +171,7 @@ impl Adapter {
             let _ = signalled.await;
             Errno::EINTR
         };
-        self.serve_until(request, interrupted, work, move |result| {
+        self.serve_until(request, Checked::Nothing, interrupted, work, move |result| {
             calls.end_wait(id);
             respond(result);
         });

@@ -10,6 +10,7 @@ mod nodes;
 
 pub(crate) use names::Listing;
 
+use crate::adapter::Work;
 use crate::adapter::{Adapter, MountRef};
 use crate::convert;
 use crate::numbers::InodeNumbers;
@@ -69,16 +70,13 @@ impl Adapter {
     }
 
     /// Like [`Self::serve`]. The capability to read all files also holds in snapshots, for backup programs.
-    fn serve_view<T, F>(
+    fn serve_view<T: Send + 'static, F: Work<T>>(
         &self,
         request: &Request,
         number: INodeNo,
         work: impl Fn(MountRef, Caller, Known) -> F + Send + Sync + 'static,
         respond: impl FnOnce(Result<T, Errno>) + Send + 'static,
-    ) where
-        T: Send + 'static,
-        F: Future<Output = Result<T, FsError>> + Send + 'static,
-    {
+    ) {
         let known = self.view_node(number);
         let checked = match known {
             Ok(Known { node: Node { role: Role::Inode(View::Snapshot(_)), .. }, attr, .. }) => {
