@@ -57,7 +57,6 @@ const READDIRPLUS_ENTRIES_MAX: usize = 256;
 /// Max bytes per copy_file_range request. With older kernels, the reply's length field has 32 bits.
 const COPY_BYTES_MAX: u64 = 1 << 30;
 const O_EXCL: i32 = 0o200;
-const O_APPEND: i32 = 0o2000;
 
 impl Filesystem for Adapter {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> io::Result<()> {
@@ -243,13 +242,8 @@ impl Filesystem for Adapter {
         let work = move |mount: MountRef, caller, (parent, name)| async move {
             mount.change_inode(&caller, &Op::Link { inode: mount.inode(ino)?, parent, name }).await
         };
-        self.serve_entry(
-            request,
-            Checked::Use(newparent),
-            self.mount.entry_key(newparent, newname),
-            work,
-            reply,
-        );
+        let entry_key = self.mount.entry_key(newparent, newname);
+        self.serve_entry(request, Checked::Use(newparent), entry_key, work, reply);
     }
 
     fn setxattr(
@@ -423,14 +417,9 @@ impl Filesystem for Adapter {
         if self.is_view(ino) {
             return self.read_view_file(request, ino, fh, offset, size, reply);
         }
+        let route = IoRoute::of(lock_owner, flags);
         let thread = request.pid().try_into().ok();
-        let io = FileIo {
-            inode: ino,
-            handle: HandleId(fh.0),
-            offset,
-            route: IoRoute::of(lock_owner, flags),
-            thread,
-        };
+        let io = FileIo { inode: ino, handle: HandleId(fh.0), offset, route, thread };
         self.read_file(request, io, size, reply);
     }
 
@@ -455,7 +444,7 @@ impl Filesystem for Adapter {
         let io = FileIo { inode: ino, handle: HandleId(fh.0), offset, route, thread };
         let open_flags = OFlags::from_bits_retain(flags.0.cast_unsigned());
         let mode = WriteMode {
-            append: flags.0 & O_APPEND != 0 && !mapped,
+            append: open_flags.contains(OFlags::APPEND) && !mapped,
             drops_privileges: write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
             // An FSYNC follows only some of these writes, and if it failed, their data would stay buffered.
             // O_SYNC includes the bit of O_DSYNC.

@@ -150,20 +150,12 @@ pub fn is_in_mount(path: &Path) -> bool {
 
 /// Decodes the `\ooo` escapes that mountinfo uses for spaces, tabs, newlines and backslashes.
 fn unescape(text: &str) -> Vec<u8> {
-    let bytes = text.as_bytes();
-    let mut plain = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while at < bytes.len() {
-        let octal = (bytes[at] == b'\\').then(|| text.get(at + 1..at + 4)).flatten();
-        match octal.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
-            Some(byte) => {
-                plain.push(byte);
-                at += 4;
-            }
-            None => {
-                plain.push(bytes[at]);
-                at += 1;
-            }
+    let mut pieces = text.split('\\');
+    let mut plain = Vec::from(pieces.next().unwrap_or_default());
+    for piece in pieces {
+        match piece.get(..3).and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
+            Some(byte) => plain.extend([&[byte], &piece.as_bytes()[3..]].concat()),
+            None => plain.extend([b"\\", piece.as_bytes()].concat()),
         }
     }
     plain
