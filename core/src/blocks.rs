@@ -16,7 +16,8 @@ const UNCOMPRESSED_BLOCK_BYTES: u32 = 4_096;
 pub const TABLE_ENTRY_BYTES: u32 = 4;
 
 /// How the blocks of a slice are compressed.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum Codec {
     #[default]
     None = 0,
@@ -28,11 +29,7 @@ impl Codec {
     pub const ALL: [Self; 3] = [Self::None, Self::Lz4, Self::Zstd];
 
     pub fn name(self) -> &'static str {
-        match self {
-            Self::None => "none",
-            Self::Lz4 => "lz4",
-            Self::Zstd => "zstd",
-        }
+        self.into()
     }
 
     pub fn to_raw(self) -> u8 {

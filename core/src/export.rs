@@ -20,7 +20,8 @@ pub const PATH_BYTES_MAX: usize = 4_096;
 pub const GRANTED_CLASSES_MAX: usize = 32;
 
 /// Which user and group IDs of a mount are replaced.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum Squash {
     None,
     /// ID 0.
@@ -151,11 +152,7 @@ impl Squash {
     pub const ALL: [Squash; 3] = [Squash::None, Squash::Root, Squash::All];
 
     pub fn as_str(self) -> &'static str {
-        match self {
-            Squash::None => "none",
-            Squash::Root => "root",
-            Squash::All => "all",
-        }
+        self.into()
     }
 }
 

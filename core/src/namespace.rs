@@ -154,7 +154,8 @@ pub struct CommitTerms {
 /// umask removed from `mode`; they count again if the directory has a default ACL.
 ///
 /// `Node` refers to an inode: by number in requests, and by path in the simulator's plans.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Op<Node = InodeId> {
     Mkdir {
         parent: Node,

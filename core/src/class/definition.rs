@@ -7,7 +7,6 @@ use crate::key::KeyName;
 use crate::label::Label;
 use crate::{fields, limit};
 use std::collections::BTreeMap;
-use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -19,7 +18,8 @@ const NAME_BYTES_MAX: usize = 32;
 const ONE_OBJECT: StorageClass = StorageClass { data: 1, parity: 0, strict: true };
 
 /// The event from which the age of a slice counts.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum Since {
     #[default]
     Write,
@@ -174,12 +174,6 @@ impl Classes {
             is_sealed: has_default_key || definition.key.is_some(),
             slice_bytes: full_slice_bytes(widest.unwrap_or(1)),
         })
-    }
-}
-
-impl fmt::Display for Since {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(if *self == Self::Write { "write" } else { "read" })
     }
 }
 

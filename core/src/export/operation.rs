@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// The value of each is its bit in the log and in images, so new ones go to the end.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, strum::VariantArray)]
 pub enum Operation {
     Create,
     Mkdir,
@@ -32,29 +32,7 @@ pub enum Operation {
 pub struct Operations(u32);
 
 impl Operation {
-    pub const ALL: [Self; 21] = [
-        Self::Create,
-        Self::Mkdir,
-        Self::Symlink,
-        Self::Link,
-        Self::Mkfifo,
-        Self::Mksock,
-        Self::Mkdev,
-        Self::Unlink,
-        Self::Rmdir,
-        Self::Rename,
-        Self::Move,
-        Self::Readdir,
-        Self::Read,
-        Self::Write,
-        Self::Truncate,
-        Self::Chmod,
-        Self::Chown,
-        Self::Setxattr,
-        Self::Setfacl,
-        Self::Setclass,
-        Self::Setflags,
-    ];
+    pub const ALL: [Self; 21] = *<Self as strum::VariantArray>::VARIANTS.as_array().expect("there are 21");
 
     /// Its name in `deny=`.
     pub fn name(self) -> String {

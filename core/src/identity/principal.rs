@@ -9,7 +9,8 @@ use std::sync::Arc;
 const NAME_BYTES_MAX: usize = 64;
 
 /// Decides which methods a principal may call.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum Role {
     Meta,
     Chunk,
@@ -49,19 +50,7 @@ impl Role {
     ];
 
     pub fn as_str(self) -> &'static str {
-        match self {
-            Role::Meta => "meta",
-            Role::Chunk => "chunk",
-            Role::Mount => "mount",
-            Role::Operator => "operator",
-            Role::Reader => "reader",
-            Role::Console => "console",
-            Role::Gateway => "gateway",
-            Role::Metalogger => "metalogger",
-            Role::Auditor => "auditor",
-            Role::Broker => "broker",
-            Role::Region => "region",
-        }
+        self.into()
     }
 
     pub fn is_server(self) -> bool {

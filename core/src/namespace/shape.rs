@@ -71,38 +71,7 @@ pub enum ContentChange<'a> {
 impl Op {
     /// Its name in the audit log.
     pub fn name(&self) -> &'static str {
-        match self {
-            Op::Mkdir { .. } => "mkdir",
-            Op::Create { .. } => "create",
-            Op::CreateUnnamed { .. } => "create_unnamed",
-            Op::Symlink { .. } => "symlink",
-            Op::Mknod { .. } => "mknod",
-            Op::Unlink { .. } => "unlink",
-            Op::Rmdir { .. } => "rmdir",
-            Op::Rename { .. } => "rename",
-            Op::Link { .. } => "link",
-            Op::SetAttr { .. } => "set_attr",
-            Op::GrantSlices { .. } => "grant_slices",
-            Op::AbandonSlices { .. } => "abandon_slices",
-            Op::Commit { .. } => "commit",
-            Op::Compact { .. } => "compact",
-            Op::StoreInline { .. } => "store_inline",
-            Op::Rewrite { .. } => "rewrite",
-            Op::Punch { .. } => "punch",
-            Op::Lengthen { .. } => "lengthen",
-            Op::CopyRange { .. } => "copy_range",
-            Op::SetClass { .. } => "set_class",
-            Op::SetXattr { .. } => "set_xattr",
-            Op::RemoveXattr { .. } => "remove_xattr",
-            Op::Lock { .. } => "lock",
-            Op::Unlock { .. } => "unlock",
-            Op::SetAccessTimes { .. } => "set_access_times",
-            Op::SetFlags { .. } => "set_flags",
-            Op::SetQuota { .. } => "set_quota",
-            Op::SetRetention { .. } => "set_retention",
-            Op::PurgeTrash { .. } => "purge_trash",
-            Op::Batch(_) => "batch",
-        }
+        self.into()
     }
 
     pub fn shape(&self) -> Shape<'_> {

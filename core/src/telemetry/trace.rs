@@ -33,7 +33,8 @@ impl TraceId {
 }
 
 /// What an operation waits for. A server measures the first four.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum Stage {
     /// The server's queues and processor.
     #[default]
@@ -46,8 +47,10 @@ pub enum Stage {
     /// The time of a call that the server has not measured.
     Network,
     /// That time, if the call's body has waited for a full link.
+    #[strum(serialize = "full link")]
     Link,
     /// The call is still open, or has ended without a reply.
+    #[strum(serialize = "no reply")]
     NoReply,
     /// A refused call, or the pause after a failure.
     Retry,
@@ -59,17 +62,7 @@ impl Stage {
     pub const OF_SERVER: [Stage; 4] = [Stage::Queue, Stage::Recall, Stage::Commit, Stage::Disk];
 
     pub fn as_str(self) -> &'static str {
-        match self {
-            Stage::Queue => "queue",
-            Stage::Recall => "recall",
-            Stage::Commit => "commit",
-            Stage::Disk => "disk",
-            Stage::Network => "network",
-            Stage::Link => "full link",
-            Stage::NoReply => "no reply",
-            Stage::Retry => "retry",
-            Stage::Client => "client",
-        }
+        self.into()
     }
 }
 

@@ -41,7 +41,8 @@ pub(super) const TRACE_BYTES: usize = 16;
 /// Exclusive upper bound of call numbers.
 pub const CALL_NUMBER_END: u64 = 1 << 63;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, strum::FromRepr)]
+#[repr(u8)]
 pub enum Kind {
     Hello = 1,
     Call = 2,
@@ -105,7 +106,7 @@ impl Header {
         let Some(bytes) = bytes.first_chunk::<HEADER_BYTES>() else {
             return Err(HeaderError::Short(bytes.len()));
         };
-        let kind = kind(bytes[0])?;
+        let kind = Kind::from_repr(bytes[0]).ok_or(HeaderError::Kind(bytes[0]))?;
         if bytes[1] > 1 || bytes[2..4] != [0; 2] {
             return Err(HeaderError::Padding);
         }
@@ -133,24 +134,6 @@ impl Header {
     pub fn time_left(&self) -> Duration {
         Duration::from_micros(self.time_left_micros)
     }
-}
-
-fn kind(byte: u8) -> Result<Kind, HeaderError> {
-    Ok(match byte {
-        1 => Kind::Hello,
-        2 => Kind::Call,
-        3 => Kind::Notify,
-        4 => Kind::Reply,
-        5 => Kind::Refusal,
-        6 => Kind::Cancel,
-        7 => Kind::Ping,
-        8 => Kind::Pong,
-        9 => Kind::Piece,
-        10 => Kind::Mark,
-        11 => Kind::Ack,
-        12 => Kind::Progress,
-        other => return Err(HeaderError::Kind(other)),
-    })
 }
 
 #[cfg(test)]

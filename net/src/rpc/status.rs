@@ -5,39 +5,40 @@ use crate::proto::slots::SlotOwner;
 use mooseng_core::env::Address;
 
 /// Why a server failed a call.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, strum::FromRepr)]
+#[repr(i32)]
 pub enum Code {
     /// The server is overloaded: retry later.
-    Overloaded,
+    Overloaded = StatusCode::Overloaded as i32,
     /// Another server is the leader: retry there.
-    NotLeader,
+    NotLeader = StatusCode::NotLeader as i32,
     /// The server is starting, stopping or without quorum: retry here or elsewhere.
-    Unavailable,
+    Unavailable = StatusCode::Unavailable as i32,
     /// The deadline passed while the call was in flight.
-    Deadline,
+    Deadline = StatusCode::Deadline as i32,
     /// The request is invalid; the message names the field.
-    Invalid,
+    Invalid = StatusCode::Invalid as i32,
     /// The session does not exist or has expired. This is permanent.
-    UnknownSession,
+    UnknownSession = StatusCode::UnknownSession as i32,
     /// This build does not know the method.
-    Unimplemented,
+    Unimplemented = StatusCode::Unimplemented as i32,
     /// A bug or an unexpected state.
-    Internal,
+    Internal = StatusCode::Internal as i32,
     /// The reply was discarded because the session reported that it no longer waits for it.
-    AnswerGone,
+    AnswerGone = StatusCode::AnswerGone as i32,
     /// The slot belongs to another group.
-    WrongGroup,
+    WrongGroup = StatusCode::WrongGroup as i32,
     /// This server has no such group, replica or snapshot.
-    NotHere,
+    NotHere = StatusCode::NotHere as i32,
     /// Leadership was lost while the call was in flight: retry with the same request number.
-    Uncertain,
+    Uncertain = StatusCode::Uncertain as i32,
     /// The change would grow the metadata, and the metadata servers are low on disk space or on memory for
     /// file maps.
-    NoSpace,
+    NoSpace = StatusCode::NoSpace as i32,
     /// The commit carries inline data that must be stored on chunk servers first.
-    StoreFirst,
+    StoreFirst = StatusCode::StoreFirst as i32,
     /// The caller's credential does not permit the call. This is permanent.
-    Denied,
+    Denied = StatusCode::Denied as i32,
 }
 
 impl Code {
@@ -106,25 +107,8 @@ impl From<crate::convert::Malformed> for Status {
 
 impl From<&Status> for StatusDetail {
     fn from(status: &Status) -> Self {
-        let code = match status.code {
-            Code::Overloaded => StatusCode::Overloaded,
-            Code::NotLeader => StatusCode::NotLeader,
-            Code::Unavailable => StatusCode::Unavailable,
-            Code::Deadline => StatusCode::Deadline,
-            Code::Invalid => StatusCode::Invalid,
-            Code::UnknownSession => StatusCode::UnknownSession,
-            Code::Unimplemented => StatusCode::Unimplemented,
-            Code::Internal => StatusCode::Internal,
-            Code::AnswerGone => StatusCode::AnswerGone,
-            Code::WrongGroup => StatusCode::WrongGroup,
-            Code::NotHere => StatusCode::NotHere,
-            Code::Uncertain => StatusCode::Uncertain,
-            Code::NoSpace => StatusCode::NoSpace,
-            Code::StoreFirst => StatusCode::StoreFirst,
-            Code::Denied => StatusCode::Denied,
-        };
         Self {
-            code: code as i32,
+            code: status.code as i32,
             message: status.message.clone(),
             leader: status.leader.as_ref().map_or_else(String::new, |leader| leader.as_str().to_owned()),
             owner: status.owner.as_deref().cloned(),
@@ -136,23 +120,7 @@ impl From<&Status> for StatusDetail {
 /// executed.
 impl From<StatusDetail> for Status {
     fn from(detail: StatusDetail) -> Self {
-        let code = match StatusCode::try_from(detail.code) {
-            Ok(StatusCode::Overloaded) => Code::Overloaded,
-            Ok(StatusCode::NotLeader) => Code::NotLeader,
-            Ok(StatusCode::Unavailable) => Code::Unavailable,
-            Ok(StatusCode::Deadline) => Code::Deadline,
-            Ok(StatusCode::Invalid) => Code::Invalid,
-            Ok(StatusCode::UnknownSession) => Code::UnknownSession,
-            Ok(StatusCode::Unimplemented) => Code::Unimplemented,
-            Ok(StatusCode::AnswerGone) => Code::AnswerGone,
-            Ok(StatusCode::WrongGroup) => Code::WrongGroup,
-            Ok(StatusCode::NotHere) => Code::NotHere,
-            Ok(StatusCode::Uncertain) => Code::Uncertain,
-            Ok(StatusCode::NoSpace) => Code::NoSpace,
-            Ok(StatusCode::StoreFirst) => Code::StoreFirst,
-            Ok(StatusCode::Denied) => Code::Denied,
-            Ok(StatusCode::Internal | StatusCode::Unspecified) | Err(_) => Code::Internal,
-        };
+        let code = Code::from_repr(detail.code).unwrap_or(Code::Internal);
         let leader = (!detail.leader.is_empty()).then(|| Address::new(detail.leader));
         Self { code, message: detail.message, leader, owner: detail.owner.map(Box::new) }
     }
