@@ -76,10 +76,6 @@ impl Stamp {
     pub fn millis(self) -> u64 {
         self.0 >> 16
     }
-
-    pub fn counter(self) -> u16 {
-        (self.0 & 0xffff) as u16
-    }
 }
 
 /// Issues monotonic [`Stamp`]s, even if wall time steps back.

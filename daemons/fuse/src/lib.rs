@@ -72,7 +72,7 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::Shared;
 use mooseng_client::cache::{CacheListener, Invalidation};
-use mooseng_client::write_behind::{QueueObserver, WriteBehind};
+use mooseng_client::write_behind::QueueObserver;
 use mooseng_core::export::{Export, Squash};
 use mooseng_machine::{RealEnv, stderr};
 use mount_table::MountTable;
@@ -255,11 +255,6 @@ impl Mounted {
         other.set_write_behind(self.subtree.write_behind());
         self.subtree.fall_back(other);
         self.kernel.invalidate(Invalidation::Everything).await;
-    }
-
-    /// May calls return before their changes are committed?
-    pub fn writes_behind(&self) -> bool {
-        self.subtree.write_behind() != WriteBehind::Off
     }
 
     /// Logs the mode with which the mount has started. Call it once the log has left the terminal: mount(8) is silent.

@@ -29,7 +29,6 @@ pub struct Compacted {
     /// Segments processed: 0 or 1. The segment was removed unless it contains damage.
     pub segments: u32,
     pub parts_moved: u32,
-    pub bytes_moved: u64,
 }
 
 type Wait = oneshot::Receiver<Result<WriteOutcome, StoreError>>;
@@ -114,7 +113,6 @@ impl Compaction<'_> {
             if let (SegmentRecord::Put(put), WriteOp::Move { entry, .. }) = (record, &op) {
                 moved.push((*put, *entry));
                 done.parts_moved += 1;
-                done.bytes_moved += u64::from(put.length);
             }
             pending.buffered_bytes += bytes_of(&op);
             pending.buffered.push(op);
