@@ -164,7 +164,7 @@ impl<'a, F: Files> Copier<'a, F> {
             }
         };
         self.check_space(&plan).await;
-        let has_trash = !locked(&self.purge_times).is_empty();
+        let has_trash = !self.purge_times.lock().is_empty();
         if has_trash && self.note_early_purge(since).await.is_err() {
             self.report().is_purge_unknown = true;
         }
@@ -181,7 +181,7 @@ impl<'a, F: Files> Copier<'a, F> {
     async fn note_early_purge(&mut self, since: Option<WallTime>) -> Result<(), FsError> {
         let last = self.last_early_purge().await?;
         self.known_purge = last;
-        let purge_times = locked(&self.purge_times);
+        let purge_times = self.purge_times.lock();
         self.report().early_purge =
             last.filter(|last| Some(*last) >= since && purge_times.iter().any(|times| times.contains(last)));
         Ok(())
@@ -253,7 +253,7 @@ impl<'a, F: Files> Copier<'a, F> {
     }
 
     fn report(&self) -> MutexGuard<'_, Report> {
-        locked(&self.report)
+        self.report.lock()
     }
 }
 
@@ -271,15 +271,15 @@ impl<T: Send> Queue<'_, T> {
 
     async fn work(&self) {
         loop {
-            let next = locked(&self.jobs).next();
+            let next = self.jobs.lock().next();
             let Some((index, job)) = next else { return };
             let result = job.await;
-            locked(&self.results).push((index, result));
+            self.results.lock().push((index, result));
         }
     }
 
     fn into_results(self) -> Vec<T> {
-        let mut results = std::mem::take(&mut *locked(&self.results));
+        let mut results = std::mem::take(&mut *self.results.lock());
         results.sort_by_key(|(index, _)| *index);
         results.into_iter().map(|(_, result)| result).collect()
     }
@@ -287,10 +287,6 @@ impl<T: Send> Queue<'_, T> {
 
 fn interrupted() -> FsError {
     FsError::Io { what: "interrupted".to_owned() }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 /// Turns one refusal into `None`.

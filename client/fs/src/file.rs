@@ -49,7 +49,7 @@ use mooseng_core::extent::{COMMIT_BYTES_MAX, INLINE_BYTES_MAX};
 use mooseng_core::id::{InodeId, VolumeId};
 use mooseng_core::limit;
 use mooseng_core::namespace::{Attr, InodeFlags, without_set_id};
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::WallTime;
 use mooseng_net::convert::FailureDomain;
 use shared::{MountContext, SharedFile};
@@ -255,7 +255,7 @@ impl OpenFileSet {
     /// fetch.
     pub fn open(&self, inode: InodeId, class: FileClass, size: Size) -> OpenFile {
         let file = {
-            let mut open = self.table();
+            let mut open = self.open.lock();
             match open.find(inode) {
                 Some(file) => {
                     file.update(class, size);
@@ -312,7 +312,7 @@ impl OpenFileSet {
     }
 
     fn with_flags<T>(&self, inode: InodeId, work: impl FnOnce(&mut (InodeFlags, u64)) -> T) -> Option<T> {
-        self.table().entries.get_mut(&inode).map(|entry| work(&mut entry.flags))
+        self.open.lock().entries.get_mut(&inode).map(|entry| work(&mut entry.flags))
     }
 
     /// The size that this mount sees, if the file is open.
@@ -341,7 +341,8 @@ impl OpenFileSet {
 
     /// Does this mount know a newer version than `reported`, from its own change or from a later reply?
     pub fn is_stale(&self, inode: InodeId, reported: Size) -> bool {
-        self.table()
+        self.open
+            .lock()
             .entries
             .get(&inode)
             .is_some_and(|entry| entry.committed.size().version > reported.version)
@@ -380,7 +381,7 @@ impl OpenFileSet {
 
     /// Forgets the version of a closed file, which may never have come to exist. Returns false if the file is open.
     pub(crate) fn forget_closed(&self, inode: InodeId) -> bool {
-        let entries = &mut self.table().entries;
+        let entries = &mut self.open.lock().entries;
         let is_closed = entries.get(&inode).is_none_or(|entry| entry.file.strong_count() == 0);
         if is_closed {
             entries.remove(&inode);
@@ -397,7 +398,7 @@ impl OpenFileSet {
     pub(crate) fn undo(&self, inodes: impl IntoIterator<Item = InodeId>, error: &FileError) {
         self.mount.losses.record(error.clone(), 0);
         for inode in inodes {
-            let Some(entry) = self.table().entries.remove(&inode) else { continue };
+            let Some(entry) = self.open.lock().entries.remove(&inode) else { continue };
             entry.losses.record(error.clone(), 0);
             if let Some(file) = entry.file.upgrade() {
                 file.with(|state| state.undone = Some(error.clone()));
@@ -439,7 +440,9 @@ impl OpenFileSet {
 
     /// Forgets the losses that a truncation of a closed file has removed.
     pub fn on_truncated(&self, inode: InodeId, size: u64) {
-        if let Some(entry) = self.table().entries.get(&inode).filter(|entry| entry.file.strong_count() == 0) {
+        if let Some(entry) =
+            self.open.lock().entries.get(&inode).filter(|entry| entry.file.strong_count() == 0)
+        {
             entry.losses.on_truncated(size);
         }
     }
@@ -459,7 +462,7 @@ impl OpenFileSet {
 
     /// The open files, and the closed ones that are remembered.
     pub fn entries(&self) -> usize {
-        self.table().entries.len()
+        self.open.lock().entries.len()
     }
 
     /// Uncommitted bytes of all files.
@@ -487,25 +490,21 @@ impl OpenFileSet {
 
     /// The files that are open, or still have buffered data.
     pub fn inodes(&self) -> Vec<InodeId> {
-        let table = self.table();
+        let table = self.open.lock();
         let open = table.entries.iter().filter(|(_, entry)| entry.file.strong_count() > 0);
         open.map(|(inode, _)| *inode).collect()
     }
 
     fn all(&self) -> Vec<Arc<SharedFile>> {
-        self.table().entries.values().filter_map(|entry| entry.file.upgrade()).collect()
+        self.open.lock().entries.values().filter_map(|entry| entry.file.upgrade()).collect()
     }
 
     pub fn downgrade(&self) -> WeakOpenFileSet {
         WeakOpenFileSet { mount: Arc::downgrade(&self.mount), open: Arc::downgrade(&self.open) }
     }
 
-    fn table(&self) -> MutexGuard<'_, FileTable> {
-        self.open.lock()
-    }
-
     fn find(&self, inode: InodeId) -> Option<Arc<SharedFile>> {
-        self.table().find(inode)
+        self.open.lock().find(inode)
     }
 
     /// Starts write-back in a domain because a writer there needs memory. Fails if all memory belongs to

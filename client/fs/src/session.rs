@@ -405,7 +405,6 @@ fn malformed(why: impl std::fmt::Display) -> ClientError {
 
 impl SessionShared {
     fn lock(&self) -> MutexGuard<'_, SessionInner> {
-        // No code panics under this lock, and the maps would remain consistent if it did.
         self.inner.lock()
     }
 

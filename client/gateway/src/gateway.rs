@@ -4,7 +4,7 @@ use crate::GatewayConfig;
 use crate::failure::Failure;
 use crate::link::{Lane, Link};
 use crate::members::member_in;
-use crate::tasks::{Signal, lock};
+use crate::tasks::Signal;
 use crate::view::View;
 use crate::volume::Volume;
 use mooseng_client::data::SliceStore;
@@ -69,11 +69,11 @@ impl Gateway {
     }
 
     pub(crate) fn random_id(&self) -> u64 {
-        random_id(&mut lock(&self.rng))
+        random_id(&mut self.rng.lock())
     }
 
     pub(crate) fn view(&self) -> Arc<View> {
-        lock(&self.view).clone()
+        self.view.lock().clone()
     }
 
     pub(crate) fn route(&self, address: &Address) -> Address {
@@ -81,21 +81,21 @@ impl Gateway {
     }
 
     pub(crate) fn link(&self, region: RegionId) -> Result<Arc<Link>, Failure> {
-        let link = lock(&self.links).get(&region).cloned();
+        let link = self.links.lock().get(&region).cloned();
         link.ok_or_else(|| Failure::unavailable(format!("there is no link to {}", self.view().name(region))))
     }
 
     pub(crate) fn all_links(&self) -> Vec<Arc<Link>> {
-        lock(&self.links).values().cloned().collect()
+        self.links.lock().values().cloned().collect()
     }
 
     pub(crate) fn volume(&self, key: VolumeKey) -> Result<Arc<Volume>, VolumeError> {
-        let volume = lock(&self.volumes).get(&key.id).and_then(Weak::upgrade);
+        let volume = self.volumes.lock().get(&key.id).and_then(Weak::upgrade);
         volume.filter(|volume| volume.key == key).ok_or(VolumeError::Unknown)
     }
 
     pub(crate) fn all_volumes(&self) -> Vec<Arc<Volume>> {
-        lock(&self.volumes).values().filter_map(Weak::upgrade).collect()
+        self.volumes.lock().values().filter_map(Weak::upgrade).collect()
     }
 
     pub(crate) async fn federate(&self, request: FederationRequest) -> Result<Arc<View>, Failure> {
@@ -105,7 +105,7 @@ impl Gateway {
         let before = self.view();
         if view != before {
             self.env.net().trust_regions(view.foreign_regions());
-            *lock(&self.view) = view.clone();
+            *self.view.lock() = view.clone();
             self.view_changed.notify();
         }
         if view.position() != before.position() {
@@ -161,7 +161,7 @@ impl Gateway {
     /// Logs a failure, at most twice a minute for each subject.
     pub(crate) fn warn(&self, subject: String, failure: &Failure) {
         let now = self.now();
-        let mut warned_at = lock(&self.warned_at);
+        let mut warned_at = self.warned_at.lock();
         warned_at.retain(|_, time| now.since(*time) < WARNING_INTERVAL);
         if let Entry::Vacant(entry) = warned_at.entry(subject) {
             self.env.note(Event::Note(format!("{}: {failure}", entry.key())));

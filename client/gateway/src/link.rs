@@ -5,7 +5,7 @@
 use crate::failure::Failure;
 use crate::packing::{decode, pack, unpack};
 use crate::rate::Rate;
-use crate::tasks::{Signal, lock, race};
+use crate::tasks::{Signal, race};
 use futures::future::select_ok;
 use mooseng_core::codec::Field;
 use mooseng_core::env::{Address, Body, Env};
@@ -84,12 +84,12 @@ impl Endpoint {
     pub(crate) fn client(&self, lane: Lane) -> RegionClient {
         let open =
             || Channel::to_principal(&self.env, self.address.clone(), lane.config(), self.principal.clone());
-        RegionClient::new(lock(&self.state).channels.entry(lane).or_insert_with(open).clone())
+        RegionClient::new(self.state.lock().channels.entry(lane).or_insert_with(open).clone())
     }
 
     pub(crate) fn on_reply(&self, alive: BTreeSet<VolumeId>) {
         let now = self.env.clock().now();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         // After a cut, TCP may wait long before it sends again.
         if state.reachable_until <= now {
             state.channels.retain(|lane, _| *lane == Lane::Control);
@@ -100,11 +100,11 @@ impl Endpoint {
 
     /// New calls then prefer another gateway.
     pub(crate) fn on_failure(&self) {
-        lock(&self.state).alive.clear();
+        self.state.lock().alive.clear();
     }
 
     fn reachable_until(&self) -> Instant {
-        lock(&self.state).reachable_until
+        self.state.lock().reachable_until
     }
 
     async fn until_silent(&self) {
@@ -159,7 +159,7 @@ impl Link {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, LinkState> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     /// Makes a heartbeat leave at once for each gateway.
@@ -208,7 +208,7 @@ impl Link {
         let latest = reachable.iter().map(|endpoint| endpoint.reachable_until()).max().unwrap_or_default();
         let late_after = self.state().interval + LATE_AFTER;
         let best = reachable.into_iter().min_by_key(|endpoint| {
-            let state = lock(&endpoint.state);
+            let state = endpoint.state.lock();
             let serves = volume.map_or(!state.alive.is_empty(), |volume| state.alive.contains(&volume));
             (!serves, state.reachable_until + late_after < latest)
         });

@@ -6,7 +6,6 @@ mod volumes;
 use crate::failure::Failure;
 use crate::orders::volume_of;
 use crate::packing::{decode_report, plain};
-use crate::tasks::lock;
 use crate::view::View;
 use crate::volume::PAUSE;
 use mooseng_client::Session;
@@ -80,7 +79,7 @@ impl Operator {
         let [authority] = &view.contact.authorities[..] else {
             return Err("the cluster is rotating its CA; create the token afterwards".to_owned());
         };
-        let secret: [u8; 32] = random_bytes(&mut *lock(&self.rng));
+        let secret: [u8; 32] = random_bytes(&mut *self.rng.lock());
         let nanos = i64::try_from(lifetime.as_nanos()).unwrap_or(i64::MAX);
         let expires = WallTime(self.env.clock().wall().0.saturating_add(nanos));
         let hash = *blake3::hash(&secret).as_bytes();

@@ -8,7 +8,7 @@ mod verify;
 
 use crate::failure::Failure;
 use crate::gateway::Gateway;
-use crate::tasks::{Signal, Task, lock, race};
+use crate::tasks::{Signal, Task, race};
 use crate::volume::{PAUSE, Volume};
 use bytes::Bytes;
 use mooseng_core::codec::Field;
@@ -38,7 +38,7 @@ struct Running {
 impl Running {
     /// Whether an operator waits for the reply now. The order outlives a command that has given up.
     fn is_awaited(&self, now: Instant) -> bool {
-        now + UNASKED_MAX < *lock(&self.wanted_until) + REPLY_WITHIN
+        now + UNASKED_MAX < *self.wanted_until.lock() + REPLY_WITHIN
     }
 }
 
@@ -58,18 +58,18 @@ impl Orders {
         let Some(running) = self.start(gateway, order.to_bytes(), order) else {
             return OrderReply::Waiting("too many other commands run".to_owned());
         };
-        let end = running.ended.until(|| !matches!(*lock(&running.reply), OrderReply::Waiting(_)));
+        let end = running.ended.until(|| !matches!(*running.reply.lock(), OrderReply::Waiting(_)));
         let _ = timeout(&gateway.env, REPLY_WITHIN, end).await;
-        let reply = lock(&running.reply).clone();
+        let reply = running.reply.lock().clone();
         if !matches!(reply, OrderReply::Waiting(_)) {
-            lock(&self.0).retain(|_, (other, _)| !Arc::ptr_eq(other, &running));
+            self.0.lock().retain(|_, (other, _)| !Arc::ptr_eq(other, &running));
         }
         reply
     }
 
     /// Describes an order that changes something and does not run yet. The text has no secret.
     pub(crate) fn describe_new(&self, order: &Order) -> Option<String> {
-        if lock(&self.0).get(&order.to_bytes()).is_some_and(|(_, task)| !task.has_ended()) {
+        if self.0.lock().get(&order.to_bytes()).is_some_and(|(_, task)| !task.has_ended()) {
             return None;
         }
         match order {
@@ -87,10 +87,10 @@ impl Orders {
 
     fn start(&self, gateway: &Arc<Gateway>, key: Bytes, order: Order) -> Option<Arc<Running>> {
         let wanted_until = gateway.now() + UNASKED_MAX;
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         all.retain(|_, (_, task)| !task.has_ended());
         if let Some((running, _)) = all.get(&key) {
-            *lock(&running.wanted_until) = wanted_until;
+            *running.wanted_until.lock() = wanted_until;
             return Some(running.clone());
         }
         if all.len() >= ORDERS_MAX {
@@ -117,19 +117,19 @@ async fn run(gateway: Arc<Gateway>, order: Order, running: Arc<Running>) {
                     failure @ (Failure::Unavailable(_)
                     | Failure::Volume(VolumeError::Busy | VolumeError::NotHome)),
                 ) => {
-                    *lock(&running.reply) = OrderReply::Waiting(failure.to_string());
+                    *running.reply.lock() = OrderReply::Waiting(failure.to_string());
                 }
                 Err(Failure::Volume(error)) => break OrderReply::Failed(error),
             }
             sleep(&gateway.env, PAUSE).await;
         };
-        *lock(&running.reply) = reply;
+        *running.reply.lock() = reply;
         running.ended.notify();
         std::future::pending().await
     };
     let unwanted = async {
         loop {
-            let end = *lock(&running.wanted_until);
+            let end = *running.wanted_until.lock();
             if gateway.now() >= end {
                 break;
             }

@@ -3,7 +3,7 @@
 use crate::gateway::Gateway;
 use crate::heartbeat;
 use crate::link::{Endpoint, Link};
-use crate::tasks::{Task, lock};
+use crate::tasks::Task;
 use crate::view::View;
 use crate::volume::{self, Volume};
 use mooseng_core::env::{Address, sleep};
@@ -101,18 +101,18 @@ fn update_links(gateway: &Arc<Gateway>, view: &View, links: &mut BTreeMap<Region
             });
         }
     }
-    *lock(&gateway.links) = links.iter().map(|(region, tasks)| (*region, tasks.link.clone())).collect();
+    *gateway.links.lock() = links.iter().map(|(region, tasks)| (*region, tasks.link.clone())).collect();
 }
 
 fn update_volumes(gateway: &Arc<Gateway>, view: &View, volumes: &mut BTreeMap<VolumeKey, Task>) {
     let accepted = &view.federation.accepted;
     for (key, _task) in volumes.extract_if(.., |key, _| !accepted.contains(key)) {
-        lock(&gateway.volumes).remove(&key.id);
+        gateway.volumes.lock().remove(&key.id);
     }
     for key in accepted {
         volumes.entry(*key).or_insert_with(|| {
             let volume = Arc::new(Volume::new(gateway.clone(), *key));
-            lock(&gateway.volumes).insert(key.id, Arc::downgrade(&volume));
+            gateway.volumes.lock().insert(key.id, Arc::downgrade(&volume));
             Task::spawn(&gateway.env, "gateway volume", volume::run(volume))
         });
     }

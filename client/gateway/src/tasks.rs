@@ -3,7 +3,7 @@
 use futures::channel::oneshot;
 use futures::future::select;
 use mooseng_core::env::Env;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 
 /// Dropping it ends the task.
 pub(crate) struct Task(oneshot::Sender<()>);
@@ -35,7 +35,7 @@ impl Signal {
     /// Resolves at the next notification. Call it before reading the state.
     pub(crate) fn listen(&self) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
-        let mut waiters = lock(&self.0);
+        let mut waiters = self.0.lock();
         if waiters.len() == waiters.capacity() {
             waiters.retain(|waiter| !waiter.is_canceled());
         }
@@ -44,7 +44,7 @@ impl Signal {
     }
 
     pub(crate) fn notify(&self) {
-        let waiters = std::mem::take(&mut *lock(&self.0));
+        let waiters = std::mem::take(&mut *self.0.lock());
         drop(waiters);
     }
 
@@ -62,8 +62,4 @@ impl Signal {
 /// The output of the future that ends first.
 pub(crate) async fn race<T>(first: impl Future<Output = T>, second: impl Future<Output = T>) -> T {
     select(Box::pin(first), Box::pin(second)).await.factor_first().0
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

@@ -23,7 +23,7 @@ use crate::members::{Observation, Observations, admits, may_use, takes_part};
 use crate::setbacks::Setbacks;
 use crate::stalls::Stalls;
 use crate::supervisor::REPORT_INTERVAL;
-use crate::tasks::{Signal, lock, race};
+use crate::tasks::{Signal, race};
 use futures::FutureExt;
 use futures::future::join_all;
 use mooseng_client::Session;
@@ -188,7 +188,7 @@ impl Volume {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, VolumeState> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     fn is_driver(&self) -> bool {

@@ -117,7 +117,6 @@ impl Cache {
     }
 
     fn lock(&self) -> MutexGuard<'_, CacheState> {
-        // No code panics under this lock, and the table would remain consistent if it did.
         self.inner.lock()
     }
 

@@ -4,7 +4,7 @@ use super::flags::Reminder;
 use super::moves::Move;
 use super::place::Place;
 use super::temporary::{self, UNFINISHED_MODE, is_temporary};
-use super::{Copier, Entry, Files, Found, Task, locked, unless};
+use super::{Copier, Entry, Files, Found, Task, unless};
 use crate::mount::FsError;
 use mooseng_core::codec::Field;
 use mooseng_core::history::{REMOVED_XATTR_PREFIX, TRASH_GAPS_XATTR, TrashGaps, View, name_stem, older_name};
@@ -323,7 +323,7 @@ impl<F: Files> Copier<'_, F> {
                 value => TrashGaps::decode(&value?),
             };
             let Some(TrashGaps { purge_times, hidden_at }) = gaps else { return Ok(()) };
-            locked(&self.purge_times).push(purge_times);
+            self.purge_times.lock().push(purge_times);
             if only.is_none() && hidden_at > since {
                 self.report().partly_hidden.push(path.to_vec());
             }

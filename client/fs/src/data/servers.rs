@@ -306,7 +306,6 @@ impl ServerChannels {
     }
 
     fn lock(&self) -> MutexGuard<'_, ServersState> {
-        // No code panics under this lock, and the maps would stay consistent anyway.
         self.inner.lock()
     }
 

@@ -4,7 +4,7 @@
 //! takes at most half of what is left of that, and always gets one permit.
 
 use futures::channel::oneshot;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_net::convert::FailureDomain;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -49,7 +49,7 @@ impl MemoryBudget {
 
     /// Reserves `bytes` for a file of this domain, if they are available.
     pub(super) fn try_acquire(self: &Arc<Self>, domain: FailureDomain, bytes: usize) -> Option<MemoryPermit> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let own = inner.used_by.get(&domain).copied().unwrap_or(0);
         let excess = (inner.used + bytes).saturating_sub(self.bytes_max);
         let is_first = own == 0 && bytes <= self.bytes_max;
@@ -61,7 +61,7 @@ impl MemoryBudget {
     }
 
     pub(super) fn used(&self) -> usize {
-        self.lock().used
+        self.inner.lock().used
     }
 
     pub(super) fn available(&self) -> usize {
@@ -71,7 +71,7 @@ impl MemoryBudget {
     /// Resolves when memory is released.
     pub(super) fn released(&self) -> oneshot::Receiver<()> {
         let (wake, receiver) = oneshot::channel();
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.waiting.retain(|waiting| !waiting.is_canceled());
         inner.waiting.push_back(wake);
         receiver
@@ -79,15 +79,10 @@ impl MemoryBudget {
 
     /// Wakes all tasks that wait in [`Self::released`].
     pub(super) fn wake(&self) {
-        let waiting = std::mem::take(&mut self.lock().waiting);
+        let waiting = std::mem::take(&mut self.inner.lock().waiting);
         for wake in waiting {
             let _ = wake.send(());
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BudgetState> {
-        // Nothing panics while it holds the lock.
-        self.inner.lock()
     }
 }
 
@@ -103,7 +98,7 @@ impl MemoryPermit {
     pub(super) fn join(&mut self, mut other: MemoryPermit) {
         // The file's slot has moved.
         if self.domain != other.domain {
-            let mut inner = self.budget.lock();
+            let mut inner = self.budget.inner.lock();
             inner.subtract(self.domain, self.bytes);
             inner.add(other.domain, self.bytes);
             self.domain = other.domain;
@@ -122,7 +117,7 @@ impl MemoryPermit {
         if bytes == 0 {
             return;
         }
-        self.budget.lock().subtract(self.domain, bytes);
+        self.budget.inner.lock().subtract(self.domain, bytes);
         self.budget.wake();
     }
 }

@@ -45,66 +45,54 @@ impl<T> Handles<T> {
     }
 
     pub(super) fn add(&self, value: T) -> Result<HandleId, FsError> {
-        self.with(|table| {
-            if table.open.len() >= self.open_max {
-                return Err(FsError::TooManyHandles);
-            }
-            let number = table.next;
-            table.next += 1;
-            table.open.insert(number, Arc::new(value));
-            Ok(HandleId(number))
-        })
+        let table = &mut *self.table.lock();
+        if table.open.len() >= self.open_max {
+            return Err(FsError::TooManyHandles);
+        }
+        let number = table.next;
+        table.next += 1;
+        table.open.insert(number, Arc::new(value));
+        Ok(HandleId(number))
     }
 
     pub(super) fn get(&self, handle: HandleId) -> Result<Arc<T>, FsError> {
         self.check_own(handle)?;
-        self.with(|table| table.open.get(&handle.0).cloned()).ok_or(FsError::BadHandle)
+        self.table.lock().open.get(&handle.0).cloned().ok_or(FsError::BadHandle)
     }
 
     pub(super) fn remove(&self, handle: HandleId) -> Result<Arc<T>, FsError> {
-        self.with(|table| {
-            if let Some((tenant, inode)) = table.tenants.remove(&handle.0) {
-                table.holders.remove(tenant, 1);
-                if let Some(count @ 2..) = table.inodes.remove(&inode) {
-                    table.inodes.insert(inode, count - 1);
-                }
+        let table = &mut *self.table.lock();
+        if let Some((tenant, inode)) = table.tenants.remove(&handle.0) {
+            table.holders.remove(tenant, 1);
+            if let Some(count @ 2..) = table.inodes.remove(&inode) {
+                table.inodes.insert(inode, count - 1);
             }
-            table.open.remove(&handle.0).ok_or(FsError::BadHandle)
-        })
+        }
+        table.open.remove(&handle.0).ok_or(FsError::BadHandle)
     }
 
     /// Fails if the tenant has its share of the handles, or of the inodes that may be open.
     pub(super) fn admit(&self, tenant: Tenant, inodes_max: usize) -> Result<(), FsError> {
-        self.with(|table| {
-            let free = self
-                .open_max
-                .saturating_sub(table.open.len())
-                .min(inodes_max.saturating_sub(table.inodes.len()));
-            if table.holders.left(tenant, free as u64) > 0 { Ok(()) } else { Err(FsError::TooManyHandles) }
-        })
+        let table = self.table.lock();
+        let free =
+            self.open_max.saturating_sub(table.open.len()).min(inodes_max.saturating_sub(table.inodes.len()));
+        if table.holders.left(tenant, free as u64) > 0 { Ok(()) } else { Err(FsError::TooManyHandles) }
     }
 
     pub(super) fn charge(&self, handle: HandleId, tenant: Tenant, inode: InodeId) {
-        self.with(|table| {
-            if table.open.contains_key(&handle.0) && table.tenants.insert(handle.0, (tenant, inode)).is_none()
-            {
-                *table.inodes.entry(inode).or_default() += 1;
-                table.holders.add(tenant, 1);
-            }
-        });
+        let table = &mut *self.table.lock();
+        if table.open.contains_key(&handle.0) && table.tenants.insert(handle.0, (tenant, inode)).is_none() {
+            *table.inodes.entry(inode).or_default() += 1;
+            table.holders.add(tenant, 1);
+        }
     }
 
     pub(super) fn tenant(&self, handle: HandleId) -> Tenant {
-        self.with(|table| table.tenants.get(&handle.0).map(|(tenant, _)| *tenant).unwrap_or_default())
+        self.table.lock().tenants.get(&handle.0).map(|(tenant, _)| *tenant).unwrap_or_default()
     }
 
     pub(super) fn count(&self) -> u64 {
-        self.with(|table| table.open.len() as u64)
-    }
-
-    fn with<R>(&self, work: impl FnOnce(&mut HandleTable<T>) -> R) -> R {
-        // No code panics under this lock, and the table would remain consistent if it did.
-        work(&mut self.table.lock())
+        self.table.lock().open.len() as u64
     }
 }
 

@@ -7,7 +7,7 @@ use mooseng_core::env::timeout;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Caller, DirEntry, FileKind, Query};
 use mooseng_core::probe;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ struct WalkState {
 impl TreeWalks {
     /// Records a page. Returns the siblings of its directory that a walk reaches next.
     fn on_listed(&self, page: &ListedPage<'_>, now: Instant) -> Vec<InodeId> {
-        let WalkState { subdirectories, walks_until } = &mut *self.lock();
+        let WalkState { subdirectories, walks_until } = &mut *self.0.lock();
         // In a volume, a query may wait for other regions.
         let local = page
             .entries
@@ -42,10 +42,6 @@ impl TreeWalks {
         subdirectories.record(page.directory, page.cookie, local, page.is_end);
         let is_walking = now < std::mem::replace(walks_until, now + WALK_PAUSE_MAX);
         if is_walking && page.cookie == 0 { subdirectories.read(page.directory, now) } else { Vec::new() }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, WalkState> {
-        self.0.lock()
     }
 }
 
@@ -83,7 +79,7 @@ impl Mount {
             let page = timeout(&env, PREFETCH_MAX, Box::pin(page)).await;
             let is_complete =
                 matches!(page, Ok(Ok(Answered { outcome: Ok(Answer::Entries { end: true, .. }), .. })));
-            walks.lock().subdirectories.on_prefetched(is_complete);
+            walks.0.lock().subdirectories.on_prefetched(is_complete);
         });
     }
 }

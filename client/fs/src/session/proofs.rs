@@ -11,7 +11,7 @@ use mooseng_core::export::Export;
 use mooseng_core::history::View;
 use mooseng_core::id::{InodeId, ServerId, SliceId};
 use mooseng_core::namespace::{Caller, NewSlice, Op};
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_net::convert::put_group;
 use mooseng_net::proto::exports::{ExportsClient, GetCapabilityRequest, Proofs, Tag};
 use std::borrow::Cow;
@@ -73,22 +73,18 @@ pub(crate) struct ProofStore {
 }
 
 impl ProofStore {
-    fn lock(&self) -> MutexGuard<'_, Tables> {
-        self.tables.lock()
-    }
-
     fn is_used(&self) -> bool {
         self.is_used.load(Ordering::Relaxed)
     }
 
     /// The capability to try first. `None`: one must be requested.
     pub(crate) fn capability(&self, access: PartAccess) -> Option<u64> {
-        if self.is_used() { self.lock().capabilities.get(access) } else { Some(0) }
+        if self.is_used() { self.tables.lock().capabilities.get(access) } else { Some(0) }
     }
 
     pub(crate) fn keep_receipt(&self, slice: SliceId, receipt: u64) {
         if self.is_used() {
-            let receipts = &mut self.lock().receipts;
+            let receipts = &mut self.tables.lock().receipts;
             receipts.age(SLICES_MAX, |_| false);
             receipts.new.insert(slice, receipt);
         }
@@ -101,7 +97,7 @@ impl ProofStore {
             Op::Batch(batch) => Vec::from_iter(batch.appends().flat_map(|append| &append.slices)),
             _ => Vec::new(),
         };
-        let receipts = &mut self.lock().receipts;
+        let receipts = &mut self.tables.lock().receipts;
         let tag =
             |info: &NewSlice| Some(Tag { id: info.slice.raw(), mac: receipts.get(info.slice)?, view: 0 });
         slices.into_iter().filter_map(tag).collect()
@@ -109,7 +105,7 @@ impl ProofStore {
 
     /// The tags for a request.
     pub(super) fn tags(&self, named: impl IntoIterator<Item = Tagged>) -> Option<Proofs> {
-        let (mut tables, mut proofs) = (self.is_used().then(|| self.lock())?, Proofs::default());
+        let (mut tables, mut proofs) = (self.is_used().then(|| self.tables.lock())?, Proofs::default());
         for tagged in named {
             let mac = match tagged {
                 Tagged::File(inode) => tables.files.get(inode),
@@ -158,7 +154,7 @@ impl SessionShared {
     pub(super) fn keep_proofs(&self, proofs: Option<Proofs>) {
         let Some(proofs) = proofs else { return };
         self.proofs.is_used.store(true, Ordering::Relaxed);
-        let Tables { files, past, slices, capabilities, .. } = &mut *self.proofs.lock();
+        let Tables { files, past, slices, capabilities, .. } = &mut *self.proofs.tables.lock();
         // The kernel does not look up a file that is open, and a lookup of a cached one does not reach the leader.
         let is_cached =
             |inode| self.cache_owner.as_ref().is_some_and(|owner| owner.cache().attr(inode).is_some());
@@ -217,7 +213,7 @@ impl Session {
             });
         let reply = call.await?.reply;
         self.shared.keep_proofs(reply.proofs);
-        self.shared.proofs.lock().capabilities.new.extend(reply.capability.map(|mac| (access, mac)));
+        self.shared.proofs.tables.lock().capabilities.new.extend(reply.capability.map(|mac| (access, mac)));
         Ok(reply.capability)
     }
 }

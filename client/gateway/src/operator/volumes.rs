@@ -2,7 +2,6 @@
 
 use super::{Operator, STEP_MAX, line};
 use crate::gateway::random_id;
-use crate::tasks::lock;
 use crate::view::View;
 use mooseng_core::class::FileClass;
 use mooseng_core::id::{InodeId, RegionId, VolumeId};
@@ -260,7 +259,7 @@ impl Operator {
     }
 
     fn random_id(&self) -> u64 {
-        random_id(&mut lock(&self.rng))
+        random_id(&mut self.rng.lock())
     }
 
     fn new_member(&self, view: &View, id: VolumeId, entry: &VolumeEntry, limits: LocalLimits) -> NewMember {

@@ -4,7 +4,6 @@ use super::data::{READ_BYTES_MAX, READS_MAX, Suppliers, pieces, whole};
 use super::upload::{SLICE_BYTES, Upload};
 use super::{BusyWait, Volume, lane_of_payloads};
 use crate::failure::Failure;
-use crate::tasks::lock;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use mooseng_core::class::FileClass;
@@ -186,7 +185,7 @@ impl Merger {
         self.merged = upload.commit(VolumeCommand::Merge { batch, payloads }).await?.vector;
         for one in needed {
             self.held.insert(one.version, one.length);
-            lock(&transfer.fetched).remove(&one.version);
+            transfer.fetched.lock().remove(&one.version);
         }
         Ok(())
     }
@@ -298,12 +297,12 @@ impl Transfer<'_> {
         is_inline: bool,
     ) -> Result<Payload, Failure> {
         let Needed { version, length, .. } = needed;
-        let fetched = lock(&self.fetched).get(&version).cloned();
+        let fetched = self.fetched.lock().get(&version).cloned();
         let bytes = match fetched {
             Some(bytes) if bytes.len() as u64 == length => bytes,
             _ => self.fetch(needed, whole(length)).await?,
         };
-        lock(&self.fetched).insert(version, bytes.clone());
+        self.fetched.lock().insert(version, bytes.clone());
         Ok(Payload { version, length, stored: upload.store(class, 0, bytes, is_inline).await? })
     }
 

@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use crate::link::Lane;
 use crate::members::{is_established, may_use, member_in};
 use crate::ring::{Ring, has_known};
-use crate::tasks::{lock, race};
+use crate::tasks::race;
 use futures::channel::mpsc;
 use futures::stream::{FuturesOrdered, FuturesUnordered, Peekable};
 use futures::{FutureExt, SinkExt, StreamExt};
@@ -41,7 +41,7 @@ struct Pulling {
 
 impl Pulling {
     fn wants(&self, source: RegionId) -> bool {
-        lock(&self.sources).contains(&source)
+        self.sources.lock().contains(&source)
     }
 }
 
@@ -53,9 +53,9 @@ pub(super) async fn run(volume: &Volume) {
         let changed = volume.changed.listen();
         let work = volume.any_work().await;
         let heard = volume.heard();
-        let mut sources = lock(&pulling.ring).sources(volume.now(), &work.status, &heard);
+        let mut sources = pulling.ring.lock().sources(volume.now(), &work.status, &heard);
         sources.retain(|source| route_to(volume, work.status.mode, *source).is_ok());
-        lock(&pulling.sources).clone_from(&sources);
+        pulling.sources.lock().clone_from(&sources);
         for source in sources {
             if running.insert(source) {
                 streams.push(follow(volume, &pulling, source));
@@ -90,12 +90,12 @@ async fn follow(volume: &Volume, pulling: &Pulling, source: RegionId) -> RegionI
             Ok(()) => {}
             // The source may be about to take over, which its next heartbeat announces.
             Err(Failure::Volume(VolumeError::Busy)) => {
-                lock(&pulling.ring).on_failure(volume.now(), source);
+                pulling.ring.lock().on_failure(volume.now(), source);
                 sleep(volume.env(), PAUSE / 10).await;
                 volume.next_change().await;
             }
             Err(failure) => {
-                lock(&pulling.ring).on_failure(volume.now(), source);
+                pulling.ring.lock().on_failure(volume.now(), source);
                 let what = format!("pull from {}", volume.gateway.view().name(source));
                 volume.pause_after(&what, &failure).await;
             }

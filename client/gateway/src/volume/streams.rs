@@ -6,7 +6,7 @@ use crate::failure::Failure;
 use crate::manager::ROLLED_BACK;
 use crate::members::{is_cache, is_established, takes_part};
 use crate::ring::has_forked;
-use crate::tasks::{Signal, lock};
+use crate::tasks::Signal;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use mooseng_core::env::timeout;
@@ -48,7 +48,7 @@ struct Cursor {
 impl Stream {
     /// Returns what the stream has sent. Each pull is answered once, and a failure ends the stream.
     fn begin(&self, number: u64) -> Result<Vector, VolumeError> {
-        let mut cursor = lock(&self.cursor);
+        let mut cursor = self.cursor.lock();
         if cursor.next != number || std::mem::replace(&mut cursor.is_answering, true) {
             return Err(VolumeError::Busy);
         }
@@ -56,14 +56,14 @@ impl Stream {
     }
 
     fn advance(&self, answered: u64, sent: Vector) {
-        *lock(&self.cursor) = Cursor { next: answered.saturating_add(1), sent, is_answering: false };
+        *self.cursor.lock() = Cursor { next: answered.saturating_add(1), sent, is_answering: false };
         self.advanced.notify();
     }
 }
 
 impl Streams {
     fn find(&self, region: RegionId, id: u64, number: u64) -> Result<Arc<Stream>, VolumeError> {
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         let streams = all.entry(region).or_default();
         if let Some(stream) = streams.iter().find(|stream| stream.id == id) {
             return Ok(stream.clone());
@@ -87,7 +87,7 @@ pub(crate) async fn answer(
     number: u64,
 ) -> Result<PeerReply, Failure> {
     let stream = volume.streams.find(region, id, number)?;
-    let turn = stream.advanced.until(|| lock(&stream.cursor).next >= number);
+    let turn = stream.advanced.until(|| stream.cursor.lock().next >= number);
     timeout(volume.env(), TURN_MAX, turn).await.map_err(Failure::unavailable)?;
     let mut after = stream.begin(number)?;
     after.join(&puller.vector);

@@ -3,7 +3,7 @@
 use super::data::pieces;
 use super::{Volume, progress_of};
 use crate::failure::Failure;
-use crate::tasks::{Signal, lock};
+use crate::tasks::Signal;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use mooseng_client::Session;
@@ -61,7 +61,7 @@ impl<'a> Upload<'a> {
             *free = Granted { session, slices };
         }
         let slice = free.slices.pop().ok_or_else(Failure::unexpected)?;
-        lock(&self.taken).push(slice);
+        self.taken.lock().push(slice);
         Ok(slice)
     }
 
@@ -110,7 +110,7 @@ impl<'a> Upload<'a> {
 
     pub(super) async fn commit(self, command: VolumeCommand) -> Result<Progress, Failure> {
         let reply = self.volume.call_with(&self.session, VolumeRequest::Command(command)).await?;
-        lock(&self.taken).clear();
+        self.taken.lock().clear();
         progress_of(reply)
     }
 }
@@ -118,8 +118,8 @@ impl<'a> Upload<'a> {
 impl Drop for Upload<'_> {
     fn drop(&mut self) {
         let pool = &self.volume.slices;
-        for slices in lock(&self.taken).chunks(GRANT_MAX as usize) {
-            lock(&pool.unused).push(Granted { session: self.session.id(), slices: slices.to_vec() });
+        for slices in self.taken.lock().chunks(GRANT_MAX as usize) {
+            pool.unused.lock().push(Granted { session: self.session.id(), slices: slices.to_vec() });
         }
         pool.changed.notify();
     }
@@ -130,7 +130,7 @@ pub(super) async fn release(volume: &Volume) {
     let pool = &volume.slices;
     loop {
         let changed = pool.changed.listen();
-        let unused = lock(&pool.unused).pop();
+        let unused = pool.unused.lock().pop();
         if let Some(granted) = unused {
             abandon(volume, granted).await;
         } else if mooseng_core::env::timeout(volume.env(), IDLE_MAX, changed).await.is_err() {
