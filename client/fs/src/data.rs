@@ -49,7 +49,6 @@ use mooseng_net::rpc::ChannelConfig;
 use mooseng_net::rpc::backoff::BackoffConfig;
 use rectangle::{Rectangle, Strip, join, split};
 use servers::ServerChannels;
-use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};

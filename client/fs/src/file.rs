@@ -199,6 +199,7 @@ impl FileTable {
 }
 
 /// The open files of a mount. Clones share them.
+#[derive(Clone)]
 pub struct OpenFileSet {
     mount: Arc<MountContext>,
     open: Arc<Mutex<FileTable>>,
@@ -213,12 +214,6 @@ pub struct WeakOpenFileSet {
 impl WeakOpenFileSet {
     pub fn upgrade(&self) -> Option<OpenFileSet> {
         Some(OpenFileSet { mount: self.mount.upgrade()?, open: self.open.upgrade()? })
-    }
-}
-
-impl Clone for OpenFileSet {
-    fn clone(&self) -> Self {
-        Self { mount: self.mount.clone(), open: self.open.clone() }
     }
 }
 

@@ -54,7 +54,6 @@ use mooseng_net::slot_map::SlotMap;
 use rand_chacha::ChaCha8Rng;
 use retry::RetryState;
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -128,14 +127,9 @@ pub struct SessionLoss {
 }
 
 /// A handle; clones share the session.
+#[derive(Clone)]
 pub struct Session {
     shared: Arc<SessionShared>,
-}
-
-impl Clone for Session {
-    fn clone(&self) -> Self {
-        Self { shared: self.shared.clone() }
-    }
 }
 
 struct SessionShared {

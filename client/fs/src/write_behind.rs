@@ -24,7 +24,6 @@ use mooseng_core::delegation::LocalChange;
 use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::namespace::rules::Prediction;
 use mooseng_core::namespace::{Query, Refusal};
-use std::fmt;
 use std::sync::Arc;
 
 /// Where a mount asks for directory delegations.
@@ -38,16 +37,23 @@ pub enum WriteBehind {
 }
 
 /// Why a batch has failed, or a change is lost.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum QueueError {
+    #[error("the leader has revoked the delegations")]
     Revoked,
+    #[error("the session has ended")]
     SessionLost,
+    #[error("the leader has refused a change: {0}")]
     Refused(Refusal),
     /// The upload for an append has failed, or the leader does not accept its slices.
+    #[error("the chunk servers have not stored a file's data")]
     NotStored,
     /// An earlier change is lost.
+    #[error("it depends on a change that is lost")]
     Dependent,
+    #[error("the file system is unmounted")]
     Unmounted,
+    #[error("the metadata service has rejected the request")]
     Failed,
 }
 
@@ -114,18 +120,4 @@ pub(crate) enum Obstacle {
     /// The cache lacks the answer to this query.
     Missing(Query),
     QueueFull,
-}
-
-impl fmt::Display for QueueError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Revoked => f.write_str("the leader has revoked the delegations"),
-            Self::NotStored => f.write_str("the chunk servers have not stored a file's data"),
-            Self::Dependent => f.write_str("it depends on a change that is lost"),
-            Self::Unmounted => f.write_str("the file system is unmounted"),
-            Self::SessionLost => f.write_str("the session has ended"),
-            Self::Refused(refusal) => write!(f, "the leader has refused a change: {refusal}"),
-            Self::Failed => f.write_str("the metadata service has rejected the request"),
-        }
-    }
 }

@@ -37,6 +37,7 @@ struct OwnerLocks {
     holders: Arc<Mutex<Holders>>,
 }
 
+#[derive(Default)]
 struct LockState {
     ranges: Vec<HeldRange>,
     grant: Option<Grant>,
@@ -182,10 +183,9 @@ impl MountLocks {
 
     fn enter(&self, key: Key, tenant: Tenant) -> Arc<OwnerLocks> {
         let new = || {
-            let state = Mutex::new(LockState { ranges: Vec::new(), grant: None });
             Arc::new(OwnerLocks {
                 serial: futures::lock::Mutex::new(()),
-                state,
+                state: Mutex::default(),
                 tenant,
                 holders: self.holders.clone(),
             })

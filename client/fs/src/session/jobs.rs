@@ -30,7 +30,7 @@ impl Session {
         let mut round = vec![GroupId::ROOT];
         round.extend(map.servers.keys().filter(|group| **group != GroupId::ROOT));
         round.sort_by_key(|group| Some(*group) <= last);
-        let mut idle = NextJob { job: None, bytes: 0, bytes_dead: 0, scanning: false, awaited: false };
+        let mut idle = NextJob::default();
         for group in round {
             if !self.shared.lock().attends(group) {
                 continue;

@@ -11,11 +11,10 @@ use mooseng_core::env::Env;
 use mooseng_core::extent::CompactionJob;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Op, Query};
-use std::future::Future;
 use std::sync::Arc;
 
 /// The leader's reply to a worker's request for a job.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NextJob {
     pub job: Option<CompactionJob>,
     /// Logical bytes of all slices, without redundancy. `bytes_dead` of them are referenced by no file.
@@ -34,22 +33,12 @@ pub trait JobSource: FileService {
 }
 
 /// A session that reopens when lost. Clones share it.
+#[derive(Clone)]
 pub struct WorkerSession {
     env: Env,
     config: SessionConfig,
     proofs: Arc<ProofStore>,
     current: Arc<Mutex<Option<Session>>>,
-}
-
-impl Clone for WorkerSession {
-    fn clone(&self) -> Self {
-        Self {
-            env: self.env.clone(),
-            config: self.config.clone(),
-            proofs: self.proofs.clone(),
-            current: self.current.clone(),
-        }
-    }
 }
 
 impl WorkerSession {
