@@ -141,30 +141,24 @@ struct SessionShared {
     export: Option<Export>,
     proofs: Arc<ProofStore>,
     slots: KnownSlots,
-    lost_and_found: LostAndFound,
-    is_stalled: Arc<AtomicBool>,
-    /// Set when the leader has refused a successor because of a restore.
-    is_restored: Arc<AtomicBool>,
+    inherited: Arc<Inherited>,
     inner: Mutex<SessionInner>,
-    /// The open files. Locked after `inner`, never before it.
-    holds: Arc<Mutex<Holds>>,
     /// Locked after all others.
     cache_owner: Option<CacheOwner>,
 }
 
-/// What a session passes on to its successor.
-#[derive(Clone, Default)]
-struct Inherited {
-    holds: Arc<Mutex<Holds>>,
-    proofs: Arc<ProofStore>,
-    slots: KnownSlots,
-    lost_and_found: LostAndFound,
-    is_stalled: Arc<AtomicBool>,
-    is_restored: Arc<AtomicBool>,
+/// What a session shares with its successors, and with their mount.
+#[derive(Default)]
+pub(crate) struct Inherited {
+    /// The open files. Locked after a session's `inner`, never before it.
+    pub(crate) holds: Mutex<Holds>,
+    /// The directories in lost+found that the leader should name in `status`, with their paths.
+    lost_and_found: Mutex<BTreeMap<InodeId, String>>,
+    /// A write-back makes no progress.
+    pub(crate) is_stalled: AtomicBool,
+    /// Set when the leader has refused a successor because of a restore.
+    is_restored: AtomicBool,
 }
-
-/// The directories in lost+found that the leader should name in `status`, with their paths.
-type LostAndFound = Arc<Mutex<BTreeMap<InodeId, String>>>;
 
 struct SessionInner {
     links: BTreeMap<GroupId, GroupLink>,
@@ -207,27 +201,21 @@ struct TimedReply<T> {
 impl Session {
     /// Opens a session. The request carries a nonce, so retries open only one.
     pub async fn open(env: &Env, config: SessionConfig) -> Result<Self, ClientError> {
-        Self::open_keeping(env, config, Arc::default()).await
+        Self::open_with(env, config, Arc::default(), None).await
     }
 
-    /// Opens a session that uses the proofs of earlier ones.
-    pub(crate) async fn open_keeping(
+    /// Opens a session that uses the proofs of earlier ones. It also gets the cache and the open files of a `predecessor`.
+    pub(crate) async fn open_with(
         env: &Env,
         config: SessionConfig,
         proofs: Arc<ProofStore>,
+        predecessor: Option<&Self>,
     ) -> Result<Self, ClientError> {
-        let inherited = Inherited { proofs, ..Inherited::default() };
-        let cache = config.cache.map(|limits| Cache::new(limits, inherited.slots.clone()));
-        Self::open_with(env, config, inherited, cache, SessionId(0)).await
-    }
-
-    async fn open_with(
-        env: &Env,
-        config: SessionConfig,
-        Inherited { holds, proofs, slots, lost_and_found, is_stalled, is_restored }: Inherited,
-        cache: Option<Cache>,
-        predecessor: SessionId,
-    ) -> Result<Self, ClientError> {
+        let slots = predecessor.map(|lost| lost.slots().clone()).unwrap_or_default();
+        let cache = match predecessor {
+            Some(lost) => lost.cache().cloned(),
+            None => config.cache.map(|limits| Cache::new(limits, slots.clone())),
+        };
         // Keying by time gives each session its own random stream, even after a restart.
         let mut rng = env.rng("session", env.clock().now().as_nanos());
         let nonce: Vec<u8> = [rng.word().to_le_bytes(), rng.word().to_le_bytes()].concat();
@@ -245,30 +233,23 @@ impl Session {
             lock_epochs: Default::default(),
             lost: None,
         };
-        let (env, inner) = (env.clone(), Mutex::new(inner));
         let mut shared = SessionShared {
             this: Weak::new(),
-            env,
+            env: env.clone(),
             config,
             id: SessionId(0),
             export: None,
             proofs,
             slots,
-            lost_and_found,
-            is_stalled,
-            is_restored,
-            inner,
-            holds,
+            inherited: predecessor.map(|lost| lost.inherited().clone()).unwrap_or_default(),
+            inner: Mutex::new(inner),
             cache_owner: None,
         };
         let (caches, client) = (cache.is_some(), shared.short_description());
-        let request =
-            wire::OpenSessionRequest { nonce: nonce.into(), caches, client, predecessor: predecessor.0 };
+        let predecessor = predecessor.map_or(0, |lost| lost.id().0);
+        let request = &wire::OpenSessionRequest { nonce: nonce.into(), caches, client, predecessor };
         let TimedReply { reply, at, .. } = shared
-            .call(|client, deadline| {
-                let request = request.clone();
-                async move { client.open_session(&request, deadline).await }
-            })
+            .call(|client, deadline| async move { client.open_session(request, deadline).await })
             .await?;
         if reply.restored {
             return Err(shared.on_restored());
@@ -300,6 +281,10 @@ impl Session {
     /// The metadata cache, if enabled. The next session inherits it.
     pub fn cache(&self) -> Option<&Cache> {
         self.shared.cache_owner.as_ref().map(CacheOwner::cache)
+    }
+
+    pub(crate) fn inherited(&self) -> &Arc<Inherited> {
+        &self.shared.inherited
     }
 
     pub(crate) fn slots(&self) -> &KnownSlots {
@@ -403,7 +388,7 @@ impl SessionShared {
     }
 
     fn holds(&self) -> MutexGuard<'_, Holds> {
-        self.holds.lock()
+        self.inherited.holds.lock()
     }
 
     /// The deadline of an operation that starts now.

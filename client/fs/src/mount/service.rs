@@ -123,7 +123,7 @@ impl FileService for MountSessions {
     }
 
     fn set_stalled(&self, is_stalled: bool) {
-        self.is_stalled.store(is_stalled, Ordering::Relaxed);
+        self.inherited.is_stalled.store(is_stalled, Ordering::Relaxed);
     }
 
     fn on_data_dropped(&self, inode: InodeId) {

@@ -15,16 +15,16 @@ use super::{FsError, unexpected_reply};
 use crate::cache::{Cache, Invalidation, LeaseGeneration};
 use crate::file::WeakOpenFileSet;
 use crate::holds::Holds;
-use crate::session::ProofStore;
+use crate::session::{Inherited, ProofStore};
 use crate::slots::KnownSlots;
 use crate::write_behind::{Exclusion, Opens};
 use crate::{Answered, ClientError, Hold, Session, SessionConfig};
-use futures::lock::Mutex;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::export::{Export, Squash};
 use mooseng_core::id::{GroupId, InodeId, SessionId, VolumeId};
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Outcome, Query, Refusal, RequestFate};
+use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_core::{limit, plant};
 use mooseng_net::disks::DiskLists;
@@ -79,18 +79,17 @@ pub(super) struct MountSessions {
     pub(super) export: Option<Export>,
     pub(super) proofs: Arc<ProofStore>,
     pub(super) slots: KnownSlots,
-    current: Mutex<Current>,
+    current: futures::lock::Mutex<Current>,
     /// How many sessions were lost so far.
     pub(super) lost: AtomicU64,
-    pub(super) is_stalled: Arc<AtomicBool>,
+    pub(super) inherited: Arc<Inherited>,
     is_abandoned: AtomicBool,
     /// When the next refusal may be reported.
-    pub(super) next_report: mooseng_core::sync::Mutex<Instant>,
-    takeover: mooseng_core::sync::Mutex<Takeover>,
-    quota_retries: mooseng_core::sync::Mutex<QuotaRetries>,
+    pub(super) next_report: Mutex<Instant>,
+    takeover: Mutex<Takeover>,
+    quota_retries: Mutex<QuotaRetries>,
     cache: Option<Cache>,
-    holds: Arc<mooseng_core::sync::Mutex<Holds>>,
-    pages: mooseng_core::sync::Mutex<PageVersions>,
+    pages: Mutex<PageVersions>,
     pub(super) locks: OwnerTable,
 }
 
@@ -98,28 +97,23 @@ impl MountSessions {
     pub(super) async fn open(env: &Env, config: SessionConfig) -> Result<Arc<Self>, ClientError> {
         let operation_timeout = config.operation_timeout;
         let session = Session::open(env, config).await?;
-        let (cache, pages) = (
-            session.cache().cloned(),
-            mooseng_core::sync::Mutex::new(PageVersions::new(limit!(PAGES_MAX, 2))),
-        );
         Ok(Arc::new_cyclic(|this| Self {
             this: this.clone(),
             files: OnceLock::new(),
             operation_timeout,
             env: env.clone(),
-            holds: session.holds(),
             export: session.export().cloned(),
             proofs: session.proofs().clone(),
             slots: session.slots().clone(),
-            is_stalled: session.stall_flag(),
-            current: Mutex::new(Current { session, takeover_queries: Vec::new(), evicted: false }),
+            inherited: session.inherited().clone(),
+            cache: session.cache().cloned(),
+            current: Current { session, takeover_queries: Vec::new(), evicted: false }.into(),
             lost: AtomicU64::new(0),
             is_abandoned: AtomicBool::new(false),
-            next_report: mooseng_core::sync::Mutex::default(),
-            takeover: mooseng_core::sync::Mutex::default(),
-            quota_retries: mooseng_core::sync::Mutex::default(),
-            cache,
-            pages,
+            next_report: Mutex::default(),
+            takeover: Mutex::default(),
+            quota_retries: Mutex::default(),
+            pages: Mutex::new(PageVersions::new(limit!(PAGES_MAX, 2))),
             locks: OwnerTable::default(),
         }))
     }
@@ -139,7 +133,7 @@ impl MountSessions {
         self.cache.as_ref()
     }
 
-    pub(super) fn pages(&self) -> mooseng_core::sync::MutexGuard<'_, PageVersions> {
+    pub(super) fn pages(&self) -> MutexGuard<'_, PageVersions> {
         self.pages.lock()
     }
 
@@ -263,8 +257,8 @@ impl MountSessions {
         Ok(())
     }
 
-    pub(super) fn holds(&self) -> mooseng_core::sync::MutexGuard<'_, Holds> {
-        self.holds.lock()
+    pub(super) fn holds(&self) -> MutexGuard<'_, Holds> {
+        self.inherited.holds.lock()
     }
 
     pub(super) fn sharing_epoch(&self, inode: InodeId) -> SharingEpoch {
@@ -377,7 +371,7 @@ impl MountSessions {
         self.quota_retries().is_due(op, outcome, refused, self.env.clock().now())
     }
 
-    pub(super) fn quota_retries(&self) -> mooseng_core::sync::MutexGuard<'_, QuotaRetries> {
+    pub(super) fn quota_retries(&self) -> MutexGuard<'_, QuotaRetries> {
         self.quota_retries.lock()
     }
 

@@ -6,8 +6,8 @@ use mooseng_core::env::sleep;
 use mooseng_core::id::InodeId;
 use mooseng_core::time::Instant;
 use mooseng_net::proto::metadata as wire;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const REPORT_PAUSE: Duration = Duration::from_secs(1);
@@ -38,16 +38,11 @@ impl Session {
     /// Adds a directory of lost+found to the description. Returns false if it is there, or the client has none.
     pub(crate) fn add_lost_and_found(&self, directory: InodeId, path: &str) -> bool {
         self.shared.config.client.is_some()
-            && self.shared.lost_and_found.lock().insert(directory, path.into()).is_none()
+            && self.shared.inherited.lost_and_found.lock().insert(directory, path.into()).is_none()
     }
 
     pub(crate) fn remove_lost_and_found(&self, directory: InodeId) {
-        self.shared.lost_and_found.lock().remove(&directory);
-    }
-
-    /// The flag that reports a write-back without progress. Successors share it.
-    pub(crate) fn stall_flag(&self) -> Arc<AtomicBool> {
-        self.shared.is_stalled.clone()
+        self.shared.inherited.lost_and_found.lock().remove(&directory);
     }
 
     /// Sends the description now.
@@ -84,8 +79,8 @@ impl SessionShared {
 
     fn description(&self) -> Option<wire::ClientInfo> {
         let mut client = self.config.client.clone()?;
-        client.lost_and_found = self.lost_and_found.lock().values().cloned().collect();
-        client.is_stalled = self.is_stalled.load(Ordering::Relaxed);
+        client.lost_and_found = self.inherited.lost_and_found.lock().values().cloned().collect();
+        client.is_stalled = self.inherited.is_stalled.load(Ordering::Relaxed);
         client.open_files = self.cache_owner.is_some().then(|| self.holds().report());
         Some(client)
     }

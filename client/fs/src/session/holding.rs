@@ -6,17 +6,16 @@
 
 use super::caching::granted;
 use super::link::{GroupLink, Target};
-use super::{Answered, Inherited, Session, SessionShared, TimedReply, answered};
+use super::{Answered, Session, SessionShared, TimedReply, answered};
 use crate::cache::{CacheOwner, Granted, PendingQuery};
 use crate::error::ClientError;
-use crate::holds::{Holds, Released};
+use crate::holds::Released;
 use crate::write_behind::WriteBehind;
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Query, Refusal};
 use mooseng_core::plant;
-use mooseng_core::sync::Mutex;
 use mooseng_net::convert::{put_group, write_caller};
 use mooseng_net::proto::metadata::{self as wire, hold_request::What};
 use mooseng_net::proto::namespace as proto;
@@ -275,29 +274,13 @@ impl Session {
         self.shared.report_closes();
     }
 
-    /// The table of open inodes, which later sessions share.
-    pub(crate) fn holds(&self) -> Arc<Mutex<Holds>> {
-        self.shared.holds.clone()
-    }
-
     /// Opens a session to replace this lost one. Open files carry over if they still exist.
     pub async fn open_successor(&self) -> Result<Self, ClientError> {
-        let SessionShared {
-            env, config, holds, proofs, slots, lost_and_found, is_stalled, is_restored, ..
-        } = &*self.shared;
-        if is_restored.load(Ordering::Relaxed) {
+        let SessionShared { env, config, proofs, inherited, .. } = &*self.shared;
+        if inherited.is_restored.load(Ordering::Relaxed) {
             return Err(ClientError::restored());
         }
-        let inherited = Inherited {
-            holds: holds.clone(),
-            proofs: proofs.clone(),
-            slots: slots.clone(),
-            lost_and_found: lost_and_found.clone(),
-            is_stalled: is_stalled.clone(),
-            is_restored: is_restored.clone(),
-        };
-        let cache = self.cache().cloned();
-        let session = Self::open_with(env, config.clone(), inherited, cache, self.id()).await?;
+        let session = Self::open_with(env, config.clone(), proofs.clone(), Some(self)).await?;
         session.shared.attach_open_files(|_| true);
         Ok(session)
     }
@@ -306,7 +289,7 @@ impl Session {
 impl SessionShared {
     /// No further call needs to look for a leader. Programs see only EIO, so the log has the remedy.
     pub(super) fn on_restored(&self) -> ClientError {
-        self.is_restored.store(true, Ordering::Relaxed);
+        self.inherited.is_restored.store(true, Ordering::Relaxed);
         self.env.note(Event::Note(crate::error::RESTORED.to_owned()));
         ClientError::restored()
     }

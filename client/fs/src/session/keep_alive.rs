@@ -41,7 +41,7 @@ pub(super) async fn run(session: Weak<SessionShared>, mut lifetime: Duration) {
         }
         let Some(shared) = session.upgrade() else { return };
         // A session with a cache has a task that reports each change.
-        let is_stalled = shared.cache_owner.is_none() && shared.is_stalled.load(Ordering::Relaxed);
+        let is_stalled = shared.cache_owner.is_none() && shared.inherited.is_stalled.load(Ordering::Relaxed);
         let is_current = is_client_known && is_stalled == was_stalled;
         let client = if is_current { None } else { shared.short_description() };
         let slot_map_version = shared.slots.map().version;

@@ -53,7 +53,7 @@ impl WorkerSession {
         if let Some(session) = current.as_ref().filter(|session| !session.is_lost()) {
             return Ok(session.clone());
         }
-        let session = Session::open_keeping(&self.env, self.config.clone(), self.proofs.clone()).await?;
+        let session = Session::open_with(&self.env, self.config.clone(), self.proofs.clone(), None).await?;
         *current = Some(session.clone());
         Ok(session)
     }
