@@ -3,7 +3,7 @@
 use super::{Session, SessionShared};
 use crate::error::ClientError;
 use mooseng_core::env::sleep;
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::time::Instant;
 use mooseng_net::proto::metadata as wire;
 use std::sync::Weak;
@@ -22,8 +22,8 @@ pub(super) async fn report_open_files(session: Weak<SessionShared>) {
         let env = shared.env.clone();
         let description = shared.description();
         if description != reported || env.clock().now() >= repeat_at {
-            reported = match shared.send_description(description.clone()).await {
-                Ok(()) => description,
+            reported = match shared.keep_alive(GroupId::ROOT, description.clone()).await {
+                Ok(_) => description,
                 Err(ClientError::SessionLost) => return,
                 Err(_) => None,
             };
@@ -47,7 +47,7 @@ impl Session {
 
     /// Sends the description now.
     pub(crate) async fn describe(&self) -> Result<(), ClientError> {
-        self.shared.send_description(self.shared.description()).await
+        self.shared.keep_alive(GroupId::ROOT, self.shared.description()).await.map(drop)
     }
 
     /// Sends the description, with a user whom the client has refused. `uid` is not squashed yet.
@@ -64,19 +64,6 @@ impl Session {
 }
 
 impl SessionShared {
-    async fn send_description(&self, client: Option<wire::ClientInfo>) -> Result<(), ClientError> {
-        let request = &wire::KeepAliveRequest {
-            session: self.id.0,
-            client,
-            slot_map_version: self.slots.map().version,
-            group: 0,
-            groups_left: self.groups_left(),
-        };
-        self.call(|client, deadline| async move { client.keep_alive(request, deadline).await })
-            .await
-            .map(drop)
-    }
-
     fn description(&self) -> Option<wire::ClientInfo> {
         let mut client = self.config.client.clone()?;
         client.lost_and_found = self.inherited.lost_and_found.lock().values().cloned().collect();

@@ -44,12 +44,8 @@ pub(super) async fn run(session: Weak<SessionShared>, mut lifetime: Duration) {
         let is_stalled = shared.cache_owner.is_none() && shared.inherited.is_stalled.load(Ordering::Relaxed);
         let is_current = is_client_known && is_stalled == was_stalled;
         let client = if is_current { None } else { shared.short_description() };
-        let slot_map_version = shared.slots.map().version;
         let groups_left = shared.groups_left();
-        let request =
-            &wire::KeepAliveRequest { session: shared.id.0, client, slot_map_version, group: 0, groups_left };
-        let reply =
-            shared.call(|client, deadline| async move { client.keep_alive(request, deadline).await }).await;
+        let reply = shared.keep_alive(GroupId::ROOT, client).await;
         has_failed = reply.is_err();
         match reply {
             Ok(TimedReply { reply, at, .. }) => {
@@ -83,18 +79,7 @@ pub(super) async fn check_in(session: Weak<SessionShared>, group: GroupId, mut d
         if !shared.take_check_in(group) {
             continue;
         }
-        let slot_map_version = shared.slots.map().version;
-        let request = &wire::KeepAliveRequest {
-            session: shared.id.0,
-            client: None,
-            slot_map_version,
-            group: put_group(group),
-            groups_left: shared.groups_left(),
-        };
-        let call = shared.call_at(Target::Group(group), |client, deadline, _| async move {
-            client.keep_alive(request, deadline).await
-        });
-        match call.await {
+        match shared.keep_alive(group, None).await {
             Ok(TimedReply { reply, .. }) => shared.on_alive(group, reply),
             Err(ClientError::SessionLost) => return,
             Err(_) => {}
@@ -103,6 +88,24 @@ pub(super) async fn check_in(session: Weak<SessionShared>, group: GroupId, mut d
 }
 
 impl SessionShared {
+    pub(super) async fn keep_alive(
+        &self,
+        group: GroupId,
+        client: Option<wire::ClientInfo>,
+    ) -> Result<TimedReply<wire::KeepAliveReply>, ClientError> {
+        let request = &wire::KeepAliveRequest {
+            session: self.id.0,
+            client,
+            slot_map_version: self.slots.map().version,
+            group: put_group(group),
+            groups_left: self.groups_left(),
+        };
+        let call = self.call_at(Target::Group(group), |client, deadline, _| async move {
+            client.keep_alive(request, deadline).await
+        });
+        call.await
+    }
+
     fn on_alive(&self, group: GroupId, reply: wire::KeepAliveReply) {
         if let Some(map) = reply.slot_map {
             // A malformed map changes nothing, and hints still lead to every slot.
