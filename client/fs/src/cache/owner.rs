@@ -11,13 +11,12 @@ use super::{CacheConfig, CacheTable, Granted, Invalidation, PendingChange, PollR
 use crate::Answered;
 use crate::slots::KnownSlots;
 use crate::write_behind::MountState;
-use futures::channel::oneshot;
 use futures::future::{BoxFuture, FutureExt, join_all, ready};
 use mooseng_core::delegation::TenureStatus;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::rules::Facts;
-use mooseng_core::namespace::{Access, AccessTime, Attr, Caller, DirEntry, Name, Op, Query};
+use mooseng_core::namespace::{AccessTime, Attr, Caller, DirEntry, Name, Op, Query};
 use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
@@ -282,12 +281,12 @@ impl CacheOwner {
         Some(self.cache.lock()).filter(|inner| inner.owner_id == self.owner_id)
     }
 
-    fn with<R>(&self, work: impl FnOnce(&mut CacheTable) -> R) -> Option<R> {
+    pub(crate) fn with<R>(&self, work: impl FnOnce(&mut CacheTable) -> R) -> Option<R> {
         self.lock().map(|mut inner| work(inner.table(self.group)))
     }
 
     /// Like [`Self::with`], for work that may add to the table.
-    fn grow(&self, work: impl FnOnce(&mut CacheTable)) {
+    pub(crate) fn grow(&self, work: impl FnOnce(&mut CacheTable)) {
         if let Some(mut inner) = self.lock() {
             work(inner.table(self.group));
             inner.trim();
@@ -337,34 +336,8 @@ impl CacheOwner {
         kernel.invalidate(dropped)
     }
 
-    /// When the leases expire.
-    pub(crate) fn until(&self) -> Option<Instant> {
-        self.with(|table| table.until())
-    }
-
-    /// Records that the leader of `term` does not know this client's open files.
-    pub(crate) fn set_unattached_term(&self, term: u64) {
-        self.with(|table| table.set_unattached_term(term));
-    }
-
     pub(crate) fn answer(&self, caller: &Caller, query: &Query, now: Instant) -> Option<Answered> {
         self.with(|table| table.answer(caller, query, now)).flatten()
-    }
-
-    pub(crate) fn prefetch_after(&self, query: &Query) -> Option<Query> {
-        self.with(|table| table.prefetch_after(query)).flatten()
-    }
-
-    pub(crate) fn on_prefetched(&self, directory: InodeId, page: Option<&Answered>) {
-        self.with(|table| table.on_prefetched(directory, page.map(|page| &page.outcome)));
-    }
-
-    pub(crate) fn pages_to_list(&self, query: &Query) -> usize {
-        self.with(|table| table.pages_to_list(query)).unwrap_or(0)
-    }
-
-    pub(crate) fn mark_elsewhere(&self, directory: InodeId, entries: &[&DirEntry]) {
-        self.grow(|table| table.mark_elsewhere(directory, entries));
     }
 
     pub(crate) fn begin_query(&self) -> PendingQuery<'_> {
@@ -381,16 +354,6 @@ impl CacheOwner {
         Some(changing)
     }
 
-    pub(crate) fn finish_change(
-        &self,
-        changing: PendingChange,
-        op: &Op,
-        answered: &Answered,
-        granted: &Granted,
-    ) {
-        self.grow(|table| table.finish_change(changing, op, answered, granted));
-    }
-
     pub(crate) fn not_sent(&self, changing: PendingChange) {
         self.with(|table| table.not_sent(changing));
     }
@@ -405,16 +368,6 @@ impl CacheOwner {
         let mut inner = self.cache.lock();
         let is_owner = inner.owner_id == self.owner_id;
         inner.table_of(inode).closed(inode, may_defer && is_owner)
-    }
-
-    pub(crate) fn reopen(
-        &self,
-        caller: &Caller,
-        inode: InodeId,
-        access: Access,
-        now: Instant,
-    ) -> Option<Answered> {
-        self.with(|table| table.reopen(caller, inode, access, now)).flatten()
     }
 
     pub(crate) fn take_due_closes(&self, now: Instant) -> Vec<InodeId> {
@@ -493,15 +446,6 @@ impl CacheOwner {
             }
         }
         .boxed()
-    }
-
-    /// See [`crate::write_behind::Queue::flush_for_readers`].
-    pub(crate) fn flush_for_readers(&self, number: u64) -> Option<oneshot::Receiver<()>> {
-        self.with(|table| table.queue.flush_for_readers(number)).flatten()
-    }
-
-    pub(crate) fn acknowledge(&self, epoch: u64, number: u64) {
-        self.with(|table| table.acknowledge(epoch, number));
     }
 }
 

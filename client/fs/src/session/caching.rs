@@ -110,7 +110,7 @@ impl ChangeGuard {
 
     pub(super) fn finish_change(&mut self, op: &Op, answered: &Answered, granted: &Granted) {
         if let Some((cache_owner, changing)) = self.take() {
-            cache_owner.finish_change(changing, op, answered, granted);
+            cache_owner.grow(|table| table.finish_change(changing, op, answered, granted));
         }
     }
 
@@ -286,13 +286,13 @@ impl SessionShared {
         query: &Query,
         cache_mode: CacheMode<'_>,
     ) -> Result<Answered, ClientError> {
-        if let Some(listing) = cache_owner.prefetch_after(query) {
+        if let Some(Some(listing)) = cache_owner.with(|table| table.prefetch_after(query)) {
             Box::pin(self.prefetch_page(cache_owner, caller, &listing)).await;
             if let Some(cached) = cache_owner.answer(caller, query, self.env.clock().now()) {
                 return Ok(cached);
             }
         }
-        if let pages @ 1.. = cache_owner.pages_to_list(query) {
+        if let Some(pages @ 1..) = cache_owner.with(|table| table.pages_to_list(query)) {
             Box::pin(self.list_names(cache_owner, caller, query.inode(), pages)).await?;
         }
         self.fill_cache(cache_owner, caller, query, cache_mode).await
@@ -302,11 +302,10 @@ impl SessionShared {
     async fn prefetch_page(&self, cache_owner: &CacheOwner, caller: &Caller, listing: &Query) {
         let call = self.fill_cache(cache_owner, caller, listing, CacheMode::Attributes);
         let entries = if let Query::ReadDir { limit, .. } = listing { *limit } else { 0 };
-        let page = timeout(&self.env, PREFETCH_TIMEOUT + PREFETCH_ENTRY_TIME * entries, call)
-            .await
-            .ok()
-            .and_then(Result::ok);
-        cache_owner.on_prefetched(listing.inode(), page.as_ref());
+        let wait = PREFETCH_TIMEOUT + PREFETCH_ENTRY_TIME * entries;
+        let page = timeout(&self.env, wait, call).await.ok().and_then(Result::ok);
+        cache_owner
+            .with(|table| table.on_prefetched(listing.inode(), page.as_ref().map(|page| &page.outcome)));
         if let Some(page) = page {
             self.prefetch_elsewhere(listing.inode(), &page).await;
         }
@@ -337,7 +336,7 @@ impl SessionShared {
         let Some(own) = self.cache_of(listing.group) else { return };
         let is_owned = self.slots.owned_by(listing.group);
         let entries = Vec::from_iter(entries.iter().filter(|entry| !is_owned(entry.inode)));
-        own.mark_elsewhere(directory, &entries);
+        own.grow(|table| table.mark_elsewhere(directory, &entries));
         let mut missing: BTreeMap<GroupId, Vec<InodeId>> = BTreeMap::new();
         for entry in entries.into_iter().filter(|entry| own.cache().attr(entry.inode).is_none()) {
             missing.entry(self.slots.owner_of(entry.inode)).or_default().push(entry.inode);
@@ -408,7 +407,7 @@ impl SessionShared {
         let rerouted = self.rerouted(group);
         // A deposed leader may hold the poll while its successor waits for this client.
         let deadline = sent_at + history.timeout(&server);
-        let expiry = cache_owner.until().filter(|until| *until > sent_at);
+        let expiry = cache_owner.with(|table| table.until()).filter(|until| *until > sent_at);
         let deadline = expiry.map_or(deadline, |until| deadline.min(until));
         let is_cut_short =
             history.server.as_ref() == Some(&server) && deadline < sent_at + POLL_TIMEOUT_FIRST;
@@ -488,7 +487,7 @@ impl SessionShared {
         self.report_due_closes(cache_owner);
         let renewal = (recalls.lease / 2).clamp(POLL_PAUSE, WRITE_BACK_MAX);
         let renew_at = self.env.clock().now() + renewal;
-        let flushed = cache_owner.flush_for_readers(flush);
+        let flushed = cache_owner.with(|table| table.queue.flush_for_readers(flush)).flatten();
         if recalls.epoch != sent.epoch {
             // The leader waits at most one lease duration for old leases.
             let _ = timeout(&self.env, recalls.lease, invalidated).await;
@@ -497,7 +496,7 @@ impl SessionShared {
             probe!("write-back for another client takes long");
             return PollResult::PollAgain;
         }
-        cache_owner.acknowledge(recalls.epoch, recalls.number);
+        cache_owner.with(|table| table.acknowledge(recalls.epoch, recalls.number));
         if let Some(flushed) = flushed {
             // If this takes longer, the next reply asks again.
             let _ = timeout_at(&self.env, renew_at, flushed).await;

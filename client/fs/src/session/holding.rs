@@ -297,7 +297,9 @@ impl SessionShared {
     /// Opens a file for reading without a request, if its last close is still deferred.
     fn reopen(&self, caller: &Caller, inode: InodeId, access: Access) -> Option<Answered> {
         let cache_owner = self.cache_for(inode)?;
-        self.holds().reopen(inode, || cache_owner.reopen(caller, inode, access, self.env.clock().now()))
+        let check =
+            || cache_owner.with(|table| table.reopen(caller, inode, access, self.env.clock().now()))?;
+        self.holds().reopen(inode, check)
     }
 
     async fn send_update(
@@ -398,7 +400,7 @@ impl SessionShared {
         if let (Some(AttachReason::Requested(term)), Some(cache_owner)) =
             (attach_wanted, self.cache_of(group))
         {
-            cache_owner.set_unattached_term(term);
+            cache_owner.with(|table| table.set_unattached_term(term));
         }
         let starts = self.with_link(group, |link, _| {
             link.attach_wanted = attach_wanted.or(link.attach_wanted);
