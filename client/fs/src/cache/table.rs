@@ -24,6 +24,7 @@ use crate::Answered;
 use crate::write_behind::Queue;
 use mooseng_core::id::{GroupId, IdKind, InodeId};
 use mooseng_core::lease::CLAIMS_MAX;
+use mooseng_core::namespace::rules::Facts;
 use mooseng_core::namespace::{
     Access, AccessTime, Answer, Attr, Caller, DirEntry, Name, Op, Outcome, Query, Refusal,
 };
@@ -241,13 +242,7 @@ impl CacheTable {
 
     /// How long a positive or negative lookup result remains valid; zero if it differs from the cache.
     pub fn entry_ttl(&self, parent: InodeId, name: &Name, child: Option<InodeId>, now: Instant) -> Duration {
-        let directory = self.cached(parent).and_then(|cached| cached.directory.as_ref());
-        let cached = match directory.map(|directory| directory.find(name)) {
-            Some(NameState::Present(inode)) => child == Some(inode),
-            Some(NameState::Absent) => child.is_none(),
-            Some(NameState::Unknown) | None => false,
-        };
-        if cached { self.leases.time_left(now) } else { Duration::ZERO }
+        if self.entry(parent, name) == Some(child) { self.leases.time_left(now) } else { Duration::ZERO }
     }
 
     /// The log index at which the file was delegated, if the delegation is still valid.
@@ -408,11 +403,10 @@ impl CacheTable {
             _ => {}
         }
         self.insert_parents(query, outcome, *index, &leased);
-        self.insert_attr(outcome, *index, &leased);
         if !granted.attrs.is_empty() {
             probe!("attributes come with a listing");
         }
-        self.insert_piggybacked(granted, *index, &leased);
+        self.insert_attrs(outcome, granted, *index, &leased);
         self.insert_directories(query, outcome, &leased);
         granted.inodes.iter().for_each(|inode| self.offer_if_unused(*inode));
     }
@@ -426,13 +420,15 @@ impl CacheTable {
         granted.inodes.iter().copied().filter(is_valid).collect()
     }
 
-    /// Caches the attributes piggybacked on a reply.
-    fn insert_piggybacked(&mut self, granted: &Granted, index: u64, leased: &BTreeSet<InodeId>) {
+    /// Caches the attributes in the answer, and those that are piggybacked on it.
+    fn insert_attrs(&mut self, outcome: &Outcome, granted: &Granted, index: u64, leased: &BTreeSet<InodeId>) {
+        let answered = match outcome {
+            Ok(Answer::Attr(attr) | Answer::Map { attr, .. }) => Some(attr),
+            _ => None,
+        };
         let now = self.now;
-        for attr in &granted.attrs {
-            if leased.contains(&attr.inode) {
-                self.edit(attr.inode, index, |cached| cached.insert_attr(attr, now));
-            }
+        for attr in answered.into_iter().chain(&granted.attrs).filter(|attr| leased.contains(&attr.inode)) {
+            self.edit(attr.inode, index, |cached| cached.insert_attr(attr, now));
         }
     }
 
@@ -449,14 +445,6 @@ impl CacheTable {
             found.into_iter().filter(|inode| inode.kind() == IdKind::Directory && leased.contains(inode))
         {
             self.edit(inode, index, |cached| cached.parent = Some(query.inode()));
-        }
-    }
-
-    fn insert_attr(&mut self, outcome: &Outcome, index: u64, leased: &BTreeSet<InodeId>) {
-        let (Ok(Answer::Attr(attr)) | Ok(Answer::Map { attr, .. })) = outcome else { return };
-        if leased.contains(&attr.inode) {
-            let now = self.now;
-            self.edit(attr.inode, index, |cached| cached.insert_attr(attr, now));
         }
     }
 
@@ -481,10 +469,7 @@ impl CacheTable {
 
     /// The inode that a name last resolved to.
     pub fn resolve(&self, (parent, name): (InodeId, &Name)) -> Option<InodeId> {
-        match self.cached(parent)?.directory.as_ref()?.find(name) {
-            NameState::Present(inode) => Some(inode),
-            NameState::Absent | NameState::Unknown => None,
-        }
+        self.entry(parent, name)?
     }
 
     fn invalidate(&mut self, op: &Op, named: &[InodeId], children: &[InodeId]) {
@@ -528,11 +513,10 @@ impl CacheTable {
         {
             self.edit(parent, *index, |cached| cached.directory().insert(name, child));
         }
-        self.insert_attr(&answered.outcome, *index, &leased);
         if !granted.attrs.is_empty() {
             probe!("attributes come with the reply to a change");
         }
-        self.insert_piggybacked(granted, *index, &leased);
+        self.insert_attrs(&answered.outcome, granted, *index, &leased);
         if holds_parents && let Some(moved) = moved.filter(|moved| leased.contains(moved)) {
             self.insert_rename(op, moved, *index);
         }
