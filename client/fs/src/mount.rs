@@ -120,25 +120,22 @@ pub struct Mount {
     sessions: Arc<MountSessions>,
     /// Per-inode state, shared by all handles of a file.
     open_files: OpenFileSet,
-    store: SliceStore,
     files: Handles<MountFile>,
     directories: Handles<OpenDir>,
     walks: TreeWalks,
     locks: Arc<MountLocks>,
     access_times: Arc<AccessTimes>,
-    operation_timeout: Duration,
     sync_streak_min: u8,
 }
 
 impl Mount {
     pub async fn open(env: &Env, config: MountConfig) -> Result<Self, ClientError> {
-        let operation_timeout = config.session.operation_timeout;
         let sessions = MountSessions::open(env, config.session).await?;
         let is_read_only = sessions.export.as_ref().is_some_and(|export| !export.rule.writable);
         let atime =
             if is_read_only { AtimeConfig { mode: AtimeMode::Never, ..config.atime } } else { config.atime };
         let store = SliceStore::new(env, config.store, sessions.clone());
-        let open_files = OpenFileSet::new(env, config.file, store.clone(), sessions.clone());
+        let open_files = OpenFileSet::new(env, config.file, store, sessions.clone());
         sessions.files.get_or_init(|| open_files.downgrade());
         if let Some(cache) = sessions.cache() {
             cache.write_back_through(Arc::new(WriteBack {
@@ -149,11 +146,9 @@ impl Mount {
         Ok(Self {
             env: env.clone(),
             locks: MountLocks::new(env, sessions.clone(), open_files.clone()),
-            operation_timeout,
             sync_streak_min: config.sync_streak_min,
             access_times: AccessTimes::new(env, atime, sessions.clone()),
             open_files,
-            store,
             sessions,
             files: Handles::new(config.handles_max, config.first_handle),
             directories: Handles::new(config.handles_max, config.first_handle),
@@ -241,12 +236,12 @@ impl Mount {
 
     /// How long an operation may take.
     pub fn operation_timeout(&self) -> Duration {
-        self.operation_timeout
+        self.sessions.operation_timeout
     }
 
     /// The connections to the chunk servers.
     pub fn store(&self) -> &SliceStore {
-        &self.store
+        self.open_files.store()
     }
 
     /// The metadata cache, if enabled.
@@ -256,7 +251,7 @@ impl Mount {
 
     /// Changes when the mount's leases in the inode's group expire, or the inode moves; `None` if it has none.
     pub fn lease_generation(&self, inode: InodeId) -> Option<LeaseGeneration> {
-        self.cache()?.lease_generation(inode, self.env.clock().now())
+        self.sessions.lease_generation(inode)
     }
 
     /// For how long the kernel may cache these attributes. They may include buffered writes: the kernel drops them at
@@ -321,11 +316,8 @@ impl Mount {
         }
         let cached = self.cache().and_then(|cache| cache.attr(committed.inode));
         let committed = cached.filter(|cached| cached.version >= committed.version).unwrap_or(committed);
-        self.access_times.read(
-            &committed,
-            &self.open_files.visible_attr(&committed).unwrap_or(committed),
-            at,
-        );
+        let local = self.open_files.visible_attr(&committed).unwrap_or(committed);
+        self.access_times.read(&committed, &local, at);
     }
 }
 

@@ -85,6 +85,10 @@ struct RangeChange {
 }
 
 impl RangeChange {
+    fn unlock(inode: InodeId, owner: LockOwner, range: LockRange) -> Self {
+        Self { inode, owner, range, to: None, tenant: Tenant::default() }
+    }
+
     /// Is it an unlock, or a downgrade of an exclusive range in `before`?
     fn admits_others(&self, before: &[HeldRange]) -> bool {
         let was_exclusive = before.iter().any(|held| held.exclusive && held.range.overlaps(self.range));
@@ -397,7 +401,7 @@ impl Mount {
             return work.await;
         }
         let timed_out = || FsError::TimedOut { last: "no reply to a file lock request".to_owned() };
-        timeout(&self.env, self.operation_timeout, work).await.unwrap_or_else(|_| Err(timed_out()))
+        timeout(&self.env, self.operation_timeout(), work).await.unwrap_or_else(|_| Err(timed_out()))
     }
 
     /// Commits earlier writes, then releases the owner's locks in the range.
@@ -410,14 +414,7 @@ impl Mount {
         if !self.locks.holds((inode, owner)) {
             return Ok(());
         }
-        self.await_unlock(self.locks.change(RangeChange {
-            inode,
-            owner,
-            range,
-            to: None,
-            tenant: Tenant::default(),
-        }))
-        .await
+        self.await_unlock(self.locks.change(RangeChange::unlock(inode, owner, range))).await
     }
 
     /// Waits for an unlock in flight.
@@ -454,8 +451,7 @@ impl Mount {
         file.lockers.owners.lock().remove(&owner);
         let holds = self.locks.holds((inode, owner));
         // The unlock starts first, and flushes by itself: this call is dropped soon if the process is killed.
-        let unlock = RangeChange { inode, owner, range: LockRange::ALL, to: None, tenant: Tenant::default() };
-        let unlock = holds.then(|| self.locks.change(unlock));
+        let unlock = holds.then(|| self.locks.change(RangeChange::unlock(inode, owner, LockRange::ALL)));
         let flushed = self.flush(handle).await;
         if let Some(unlock) = unlock {
             self.await_unlock(unlock).await?;

@@ -25,7 +25,6 @@ use mooseng_core::export::{Export, Squash};
 use mooseng_core::id::{GroupId, InodeId, SessionId, VolumeId};
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Outcome, Query, Refusal, RequestFate};
 use mooseng_core::sync::{Mutex, MutexGuard};
-use mooseng_core::time::Instant;
 use mooseng_core::{limit, plant};
 use mooseng_net::disks::DiskLists;
 use mooseng_net::proto::cluster::ChunkServersReply;
@@ -213,7 +212,7 @@ impl MountSessions {
         while let Some((volume, epochs)) = session.ended_lock_epochs() {
             if let Some(locked) = self.locks.lost_exclusive(volume, epochs.start) {
                 self.fence_writers(locked, plant!("lost-lock-fences-other-volumes", Some(volume), None));
-                if let Some(files) = self.files.get().and_then(WeakOpenFileSet::upgrade) {
+                if let Some(files) = self.open_files() {
                     plant!("lost-lock-spares-closed-files", files.fence_queued(volume), ());
                 }
             }
@@ -224,12 +223,7 @@ impl MountSessions {
     /// Does the operation commit data that were queued when their volume was fenced?
     fn commits_fenced_data(&self, op: &Op) -> bool {
         let Op::Commit { inode, .. } = op else { return false };
-        inode.volume().is_some()
-            && self
-                .files
-                .get()
-                .and_then(WeakOpenFileSet::upgrade)
-                .is_some_and(|files| files.is_next_change_fenced(*inode))
+        inode.volume().is_some() && self.open_files().is_some_and(|files| files.is_next_change_fenced(*inode))
     }
 
     fn fence_writers(&self, locked: InodeId, volume: Option<VolumeId>) {
@@ -261,9 +255,13 @@ impl MountSessions {
         self.inherited.holds.lock()
     }
 
+    pub(super) fn lease_generation(&self, inode: InodeId) -> Option<LeaseGeneration> {
+        self.cache()?.lease_generation(inode, self.env.clock().now())
+    }
+
     pub(super) fn sharing_epoch(&self, inode: InodeId) -> SharingEpoch {
         let unattached_term = self.cache().map_or(0, |cache| cache.unattached_term(inode));
-        match self.cache().and_then(|cache| cache.lease_generation(inode, self.env.clock().now())) {
+        match self.lease_generation(inode) {
             Some(generation) => SharingEpoch::Leased { generation, unattached_term },
             None => SharingEpoch::WithoutLeases {
                 group: self.slots.owner_of(inode),
@@ -276,18 +274,12 @@ impl MountSessions {
     /// Is the inode in a group other than the root, in which the cache has no lease epoch?
     pub(super) fn awaits_epoch(&self, inode: InodeId) -> bool {
         self.slots.owner_of(inode) != GroupId::ROOT
-            && self
-                .cache
-                .as_ref()
-                .is_some_and(|cache| cache.lease_generation(inode, self.env.clock().now()).is_none())
+            && self.cache.is_some()
+            && self.lease_generation(inode).is_none()
     }
 
     pub(super) fn is_one_group(&self, first: InodeId, second: InodeId) -> bool {
         self.slots.owner_of(first) == self.slots.owner_of(second)
-    }
-
-    pub(super) fn is_read_only(&self, inode: InodeId) -> bool {
-        self.holds().is_read_only(inode)
     }
 
     pub(super) async fn change(&self, caller: &Caller, op: &Op) -> Result<Answer, FsError> {
@@ -343,7 +335,7 @@ impl MountSessions {
             }
             let is_first = refused.is_none();
             if let Ok((answered, _)) = &result
-                && self.waits_for_quota(op, &answered.outcome, &mut refused)
+                && self.quota_retries().is_due(op, &answered.outcome, &mut refused, self.env.clock().now())
             {
                 drop(change);
                 let is_directory_quota = matches!(answered.outcome, Err(Refusal::QuotaExceeded));
@@ -365,10 +357,6 @@ impl MountSessions {
         };
         self.changed(op, &outcome);
         Ok((outcome, hold))
-    }
-
-    fn waits_for_quota(&self, op: &Op, outcome: &Outcome, refused: &mut Option<Instant>) -> bool {
-        self.quota_retries().is_due(op, outcome, refused, self.env.clock().now())
     }
 
     pub(super) fn quota_retries(&self) -> MutexGuard<'_, QuotaRetries> {

@@ -99,7 +99,8 @@ impl Mount {
 
     /// Could another client buffer writes that programs here must see, because they have the file open?
     pub(super) fn may_miss_writes(&self, inode: InodeId) -> bool {
-        self.sessions.is_read_only(inode) && self.open_files.size(inode).is_some() && !self.may_cache(inode)
+        let is_read_only = self.sessions.holds().is_read_only(inode);
+        is_read_only && self.open_files.size(inode).is_some() && !self.may_cache(inode)
     }
 
     /// Asks for a lease if the next read or write needs one, or could get a delegation.

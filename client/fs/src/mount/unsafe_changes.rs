@@ -6,7 +6,7 @@
 
 use super::sessions::MountSessions;
 use crate::ClientError;
-use crate::file::{FileError, FileService, WeakOpenFileSet};
+use crate::file::{FileError, FileService};
 use crate::write_behind::WriteBehind;
 use futures::future::join_all;
 use mooseng_core::id::InodeId;
@@ -39,7 +39,7 @@ impl MountSessions {
         let may_wait_later = self.with_state(|state| {
             state.mode != WriteBehind::Off && state.unsafe_files.len() < limit!(UNSAFE_FILES_MAX, 1)
         });
-        if !may_wait_later || self.is_read_only(inode) || self.is_forwarding(inode) {
+        if !may_wait_later || self.holds().is_read_only(inode) || self.is_forwarding(inode) {
             return None;
         }
         Some(UnsyncedFile { inode, delegated_at: self.delegated_at(inode)? })
@@ -81,7 +81,7 @@ impl MountSessions {
         let lost = ClientError::Refused {
             what: "the volume was resynced before most regions had the file's changes".to_owned(),
         };
-        if !is_kept && let Some(files) = self.files.get().and_then(WeakOpenFileSet::upgrade) {
+        if !is_kept && let Some(files) = self.open_files() {
             files.undo([inode], &FileError::from(lost.clone()));
         }
         self.with_state(|state| {
