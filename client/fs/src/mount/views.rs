@@ -3,8 +3,8 @@
 use super::ranges::{Seek, seek_by_maps};
 use super::sessions::MountSessions;
 use super::{FsError, HandleId, Mount, WriteMode, attr, unexpected_reply};
-use crate::ViewPage;
 use crate::file::{Delegation, FileService, OpenFile, PendingAnswer, RangeMap};
+use crate::{Session, ViewPage};
 use bytes::Bytes;
 use mooseng_core::env::timeout;
 use mooseng_core::extent::INLINE_BYTES_MAX;
@@ -122,7 +122,7 @@ impl Mount {
         Ok(page.await??)
     }
 
-    /// See [`crate::Session::snapshots_of`].
+    /// The snapshots in which the caller could reach the directory from `top`, oldest first, under distinct names.
     pub async fn snapshots_of(
         &self,
         caller: &Caller,
@@ -130,13 +130,12 @@ impl Mount {
         directory: InodeId,
     ) -> Result<Vec<Snapshot>, FsError> {
         self.sessions.flush_if_dirty(directory).await?;
-        Ok(self
-            .sessions
-            .retry(|session| async move { session.snapshots_of(caller, top, directory).await })
-            .await??)
+        let fetch =
+            |session: Session| async move { session.snapshots_of(caller, top, directory, None).await };
+        Ok(self.sessions.retry(fetch).await??)
     }
 
-    /// See [`crate::Session::find_snapshot`].
+    /// The one of [`Self::snapshots_of`] that has this name.
     pub async fn find_snapshot(
         &self,
         caller: &Caller,
@@ -145,10 +144,10 @@ impl Mount {
         name: &Name,
     ) -> Result<Snapshot, FsError> {
         self.sessions.flush_if_dirty(directory).await?;
-        Ok(self
-            .sessions
-            .retry(|session| async move { session.find_snapshot(caller, top, directory, name).await })
-            .await??)
+        let fetch =
+            |session: Session| async move { session.snapshots_of(caller, top, directory, Some(name)).await };
+        let similar = self.sessions.retry(fetch).await??;
+        Ok(similar.into_iter().find(|found| found.name == *name).ok_or(Refusal::NotFound)?)
     }
 
     /// The group that owns an inode in all views, as far as this mount knows.

@@ -138,54 +138,28 @@ impl Session {
         Ok(try_join_all(calls).await?.into_iter().filter_map(|timed| timed.reply.time).max().map(WallTime))
     }
 
-    /// The snapshots in which the caller could reach the directory from `top`, oldest first, under distinct names.
-    pub async fn snapshots_of(
-        &self,
-        caller: &Caller,
-        top: InodeId,
-        directory: InodeId,
-    ) -> Result<Result<Vec<Snapshot>, Refusal>, ClientError> {
-        self.fetch_snapshots(caller, top, directory, None).await
-    }
-
-    /// The one of [`Self::snapshots_of`] that has this name.
-    pub async fn find_snapshot(
-        &self,
-        caller: &Caller,
-        top: InodeId,
-        directory: InodeId,
-        name: &Name,
-    ) -> Result<Result<Snapshot, Refusal>, ClientError> {
-        let similar = self.fetch_snapshots(caller, top, directory, Some(name)).await?;
-        Ok(similar.and_then(|similar| {
-            similar.into_iter().find(|found| found.name == *name).ok_or(Refusal::NotFound)
-        }))
-    }
-
-    async fn fetch_snapshots(
+    /// The snapshots in which the caller could reach the directory from `top`, oldest first, under distinct names. With
+    /// a `name`, only those that could have it.
+    pub(crate) async fn snapshots_of(
         &self,
         caller: &Caller,
         top: InodeId,
         directory: InodeId,
         name: Option<&Name>,
     ) -> Result<Result<Vec<Snapshot>, Refusal>, ClientError> {
-        let mut request = SnapshotsOfRequest {
-            session: self.shared.id.0,
-            directory: directory.raw(),
-            caller: write_caller(caller),
-            name: name.cloned().map(Name::into_bytes).unwrap_or_default(),
-            after: 0,
-            top: top.raw(),
-        };
+        let mut after = 0;
         let mut found = Vec::new();
         loop {
-            let call = self.shared.call(|client, deadline| {
-                let request = request.clone();
-                async move {
-                    ViewsClient::new(client.channel().clone())
-                        .snapshots_of(&request, deadline + ASCENT_MAX)
-                        .await
-                }
+            let request = &SnapshotsOfRequest {
+                session: self.shared.id.0,
+                directory: directory.raw(),
+                caller: write_caller(caller),
+                name: name.cloned().map(Name::into_bytes).unwrap_or_default(),
+                after,
+                top: top.raw(),
+            };
+            let call = self.shared.call(|client, deadline| async move {
+                ViewsClient::new(client.channel().clone()).snapshots_of(request, deadline + ASCENT_MAX).await
             });
             let reply = call.await?.reply;
             if reply.not_permitted {
@@ -202,10 +176,10 @@ impl Session {
                 };
                 found.push((listed.depth, snapshot));
             }
-            if reply.next <= request.after {
+            if reply.next <= after {
                 return Ok(Ok(with_distinct_names(found)));
             }
-            request.after = reply.next;
+            after = reply.next;
         }
     }
 }
