@@ -28,6 +28,17 @@ pub enum FileError {
 }
 
 impl FileError {
+    /// May a write-back that has met this error succeed later?
+    pub(super) fn is_transient(&self) -> bool {
+        match self {
+            Self::TimedOut { .. } | Self::NoSpace { .. } | Self::SessionLost | Self::StoreFirst => true,
+            Self::Refused(refusal) => {
+                matches!(refusal, Refusal::NotPending | Refusal::TooManyPending | Refusal::ServerRetired)
+            }
+            Self::Fenced | Self::TooLarge | Self::Io { .. } => false,
+        }
+    }
+
     /// The task that should have replied ended with the mount.
     pub(crate) fn shutting_down() -> Self {
         Self::Io { what: "the mount is shutting down".to_owned() }

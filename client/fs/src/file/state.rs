@@ -636,12 +636,10 @@ impl FileState {
 
     /// Records that the first change was committed or failed permanently. `Ok(None)`: nothing changed.
     pub(super) fn finished(&mut self, number: u64, mut outcome: Result<Option<Size>, FileError>) {
-        let first = self.changes.pop_front();
-        assert_eq!(first.as_ref().map(|first| first.number), Some(number), "changes finish in order");
-        let is_write_through = first.as_ref().is_some_and(|first| first.is_write_through);
-        let is_delegated = first.as_ref().is_some_and(|first| first.delegation.is_some());
-        let offset = first.as_ref().and_then(|first| first.runs.first()).map_or(0, |run| run.offset);
-        let (truncate_to, append) = first.map_or((None, None), |first| (first.truncate_to, first.append));
+        let first = self.changes.pop_front().expect("a change that finishes is queued");
+        assert_eq!(first.number, number, "changes finish in order");
+        let QueuedChange { is_write_through, delegation, truncate_to, append, runs, .. } = first;
+        let is_delegated = delegation.is_some();
         if let Some(size) = truncate_to {
             outcome = self.truncated(size, outcome);
         }
@@ -671,7 +669,8 @@ impl FileState {
             }
             Err(error) => {
                 self.record_failure(number, error.clone());
-                self.failed(error, offset);
+                probe!("write-back failed");
+                self.losses.record(error, runs.first().map_or(0, |run| run.offset));
             }
         }
         self.no_space = None;
@@ -717,11 +716,6 @@ impl FileState {
             Some(error) => Some(Err(error)),
             None => self.is_done_before(last + 1).then(|| self.check_refusals(first, last)),
         }
-    }
-
-    fn failed(&self, error: FileError, offset: u64) {
-        probe!("write-back failed");
-        self.losses.record(error, offset);
     }
 
     /// Records that this set waits for free space. New writes fail meanwhile; accepted ones stay buffered.

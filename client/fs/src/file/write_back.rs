@@ -150,16 +150,10 @@ impl SharedFile {
     /// Is the error transient? A soft mount also gives up after its timeout.
     fn is_worth_retrying(&self, number: u64, error: &FileError, started: Instant) -> bool {
         let MountContext { env, config, .. } = &*self.mount;
-        let is_permanent = match error {
-            FileError::TimedOut { .. } | FileError::StoreFirst => false,
-            // Its writer gets the error. Committed later, it could overwrite newer data or double an append.
-            FileError::NoSpace { .. } => self.with(|state| state.is_write_through(number)),
-            FileError::SessionLost | FileError::Refused(Refusal::TooManyPending) => false,
-            FileError::Refused(refusal) => !refusal.asks_to_store_again(),
-            FileError::Fenced | FileError::TooLarge | FileError::Io { .. } => true,
-        };
-        let has_time = env.clock().now() < started + config.operation_timeout;
-        !is_permanent && has_time
+        // Its writer gets the error. Committed later, it could overwrite newer data or double an append.
+        let is_refused =
+            matches!(error, FileError::NoSpace { .. }) && self.with(|state| state.is_write_through(number));
+        error.is_transient() && !is_refused && env.clock().now() < started + config.operation_timeout
     }
 
     async fn pause(&self, number: u64, error: &FileError) {
@@ -321,12 +315,7 @@ fn loss_cause(error: &FileError, retried_for: Duration) -> LossCause {
         FileError::Fenced => LossCause::Fenced,
         FileError::Refused(Refusal::Stale) => LossCause::Removed,
         FileError::Refused(Refusal::QuotaExceeded | Refusal::OwnerQuotaExceeded) => LossCause::OverQuota,
-        FileError::TimedOut { .. }
-        | FileError::NoSpace { .. }
-        | FileError::SessionLost
-        | FileError::StoreFirst
-        | FileError::Refused(Refusal::TooManyPending) => LossCause::GaveUp(retried_for),
-        FileError::Refused(refusal) if refusal.asks_to_store_again() => LossCause::GaveUp(retried_for),
-        FileError::Refused(_) | FileError::TooLarge | FileError::Io { .. } => LossCause::Unexpected,
+        _ if error.is_transient() => LossCause::GaveUp(retried_for),
+        _ => LossCause::Unexpected,
     }
 }
