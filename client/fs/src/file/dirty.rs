@@ -25,6 +25,14 @@ impl Run {
     }
 }
 
+/// The bytes of these runs, one after the other.
+pub(super) fn concatenated(runs: &[Run]) -> Bytes {
+    match runs {
+        [run] => run.bytes.clone(),
+        _ => Vec::from_iter(runs.iter().map(|run| &run.bytes[..])).concat().into(),
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Dirty {
     runs: BTreeMap<u64, Vec<u8>>,

@@ -1,7 +1,7 @@
 //! Write sets at the end of a new file join the queue of write-behind, so `close` waits for no server. A small one
 //! travels in its batch. Any other is uploaded meanwhile.
 
-use super::dirty::Run;
+use super::dirty::{Run, concatenated};
 use super::service::Size;
 use super::shared::{MountContext, SharedFile};
 use super::state::FileState;
@@ -63,10 +63,7 @@ impl SharedFile {
         if !self.with(|state| state.is_first(number) && state.committed().size().bytes == offset) {
             return None;
         }
-        let bytes: Bytes = match runs {
-            [run] => run.bytes.clone(),
-            _ => Vec::from_iter(runs.iter().map(|run| &run.bytes[..])).concat().into(),
-        };
+        let bytes = concatenated(runs);
         if self.may_queue_inline(number, runs)
             && let Some(size) = self.queue_append(number, offset, bytes.clone(), Vec::new()).await
         {

@@ -1,8 +1,8 @@
 //! Packs runs of written bytes into slices. Pure. Scattered runs share a slice, even across chunks: 1,024
 //! random pages are one upload. Each extent lies within one chunk.
 
-use super::dirty::Run;
-use bytes::{Bytes, BytesMut};
+use super::dirty::{Run, concatenated};
+use bytes::Bytes;
 use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::extent::FileExtent;
 use mooseng_core::id::SliceId;
@@ -74,17 +74,7 @@ fn close(open: &mut Vec<Run>) -> Packed {
         }
         at += length;
     }
-    let bytes = match &runs[..] {
-        [run] => run.bytes.clone(),
-        _ => runs
-            .iter()
-            .fold(BytesMut::with_capacity(at as usize), |mut all, run| {
-                all.extend_from_slice(&run.bytes);
-                all
-            })
-            .freeze(),
-    };
-    Packed { bytes, places }
+    Packed { bytes: concatenated(&runs), places }
 }
 
 #[cfg(test)]
