@@ -259,7 +259,7 @@ impl SliceStore {
         let Some(SliceTarget { format, pool, .. }) = class.map(|class| self.likely_target(class)) else {
             return self.servers.with_table(|table, _| table.free_bytes(usize::MAX, None));
         };
-        let strict_pool = if format.redundancy.strict() { pool } else { None };
+        let strict_pool = required_pool(format.redundancy, pool);
         let servers = format.redundancy.parts_to_commit().into();
         self.servers.with_table(|table, _| table.free_bytes(servers, strict_pool))
     }
@@ -292,11 +292,8 @@ impl SliceStore {
                 let is_relayed = may_relay && !servers.with_table(|table, _| table.is_on_loopback(server));
                 let waits = is_relayed && source.is_none() && !sends.is_empty();
                 if !waits {
-                    let put = servers.put(
-                        server,
-                        &parts[usize::from(index)],
-                        if is_relayed { source.clone() } else { None },
-                    );
+                    let source = if is_relayed { source.clone() } else { None };
+                    let put = servers.put(server, &parts[usize::from(index)], source);
                     sends.push(async move { (index, server, put.await) });
                 }
                 waits

@@ -24,12 +24,11 @@ pub(super) fn encode(slice: SliceId, class: StorageClass, bytes: &Bytes) -> Vec<
         let start = layout.part_start(index) as usize;
         bytes.slice(start..start + layout.part_bytes(index) as usize)
     };
-    let mut parts: Vec<Bytes> = if class.is_copies() {
-        vec![bytes.clone(); usize::from(class.parts())]
+    let mut parts: Vec<Bytes>;
+    if class.is_copies() {
+        parts = vec![bytes.clone(); usize::from(class.parts())];
     } else {
-        (0..class.data()).map(data_part).collect()
-    };
-    if !class.is_copies() {
+        parts = (0..class.data()).map(data_part).collect();
         let mut parity = vec![vec![0; layout.part_bytes_max() as usize]; usize::from(class.parity())];
         let length = |part: &'_ Bytes| plant!("parity-from-stale-part", part.len(), part.len() / 2);
         let data: Vec<&[u8]> = parts.iter().map(|part| &part[..length(part)]).collect();

@@ -187,24 +187,18 @@ impl Fetch {
         let first = read.offset / LEAF_BYTES;
         let whole = self.length_of(read.part.index, self.rectangle.first, self.rectangle.end);
         let is_partial = (read.length as usize) < whole;
-        match reply {
-            Err(ReadFailure::Gone) if is_partial => {
-                self.states[index] = PartState::RangeGone;
-                Vec::new()
-            }
-            Err(failure) => {
-                self.states[index] = PartState::Failed(failure);
-                Vec::new()
-            }
-            Ok(data) => {
+        let mut found = Vec::new();
+        self.states[index] = match reply {
+            Err(ReadFailure::Gone) if is_partial => PartState::RangeGone,
+            Err(failure) => PartState::Failed(failure),
+            Ok(mut data) => {
                 let bad = bad_leaves(&self.layout, read, &data);
-                let mut bytes = data.bytes;
-                bytes.truncate(read.length as usize);
-                let found = bad.iter().copied().collect();
-                self.states[index] = PartState::Received { first, bytes, bad };
-                found
+                found.extend(&bad);
+                data.bytes.truncate(read.length as usize);
+                PartState::Received { first, bytes: data.bytes, bad }
             }
-        }
+        };
+        found
     }
 
     /// Only valid once [`Fetch::next_reads`] has returned all reads.
@@ -217,9 +211,7 @@ impl Fetch {
         }
         let unavailable = |state: &PartState| matches!(state, PartState::Failed(ReadFailure::Unavailable));
         let damaged = |state: &PartState| matches!(state, PartState::Received { bad, .. } if !bad.is_empty());
-        let mut states = self.states.iter();
-        let may_return = states.any(unavailable);
-        let retry = if may_return {
+        let retry = if self.states.iter().any(unavailable) {
             RetryReason::Unavailable
         } else if self.rounds < CORRUPT_RETRIES_MAX && self.states.iter().any(damaged) {
             RetryReason::Corrupt

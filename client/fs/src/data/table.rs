@@ -198,9 +198,9 @@ pub(super) struct ServerTable {
     /// The number of full servers in each pool.
     full: BTreeMap<Option<Label>, usize>,
     pools: Vec<PoolSpace>,
-    classes: Classes,
-    has_default_key: bool,
-    is_loaded: bool,
+    pub(super) classes: Classes,
+    pub(super) has_default_key: bool,
+    pub(super) is_loaded: bool,
     suspicions: BTreeMap<ServerId, Suspicion>,
     /// Smoothed read latencies.
     latencies: BTreeMap<ServerId, Duration>,
@@ -253,18 +253,6 @@ impl ServerTable {
             info.kind.pools(info.labels).for_each(|pool| *self.full.entry(pool).or_default() += 1);
         }
         self.servers = Arc::new(servers);
-    }
-
-    pub(super) fn is_loaded(&self) -> bool {
-        self.is_loaded
-    }
-
-    pub(super) fn classes(&self) -> &Classes {
-        &self.classes
-    }
-
-    pub(super) fn has_default_key(&self) -> bool {
-        self.has_default_key
     }
 
     /// The chunk server that has a disk, and its address.

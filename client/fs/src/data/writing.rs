@@ -20,7 +20,7 @@ impl SliceStore {
     /// How new data of a class are stored. `None` until the table has arrived, and has the class.
     pub fn current_target(&self, class: FileClass) -> Option<SliceTarget> {
         self.servers.with_table(|table, _| {
-            if table.is_loaded() { table.classes().target(class, 0, table.has_default_key()) } else { None }
+            if table.is_loaded { table.classes.target(class, 0, table.has_default_key) } else { None }
         })
     }
 
@@ -63,7 +63,7 @@ impl SliceStore {
 
     /// Does a file keep a key of its own through this change of class?
     pub(crate) async fn keeps_key(&self, old: FileClass, new: FileClass) -> bool {
-        let keeps_key = |table: &ServerTable, _| table.classes().check_keeps_key(old, new).is_ok();
+        let keeps_key = |table: &ServerTable, _| table.classes.check_keeps_key(old, new).is_ok();
         old.plain().is_some()
             || (self.wait_for_class(old).await.is_some() && self.servers.with_table(keeps_key))
     }
@@ -87,7 +87,7 @@ impl SliceStore {
     async fn wait_for_target(&self, slice: SliceId, class: FileClass) -> Result<SliceTarget, DataError> {
         // Like a class with too few disks: writers get the error, and buffered data wait.
         self.wait_for_class(class).await.ok_or_else(|| {
-            if self.servers.with_table(|table, _| table.is_loaded()) {
+            if self.servers.with_table(|table, _| table.is_loaded) {
                 DataError::NoSpace {
                     slice,
                     what: format!("{class} has no definition; see `mooseng class ls`"),
