@@ -101,7 +101,7 @@ impl File {
 }
 
 impl FileService for FakeMeta {
-    fn change<'a>(&'a self, _: &'a Caller, op: &'a Op) -> PendingAnswer<'a> {
+    fn change<'a>(&'a self, _: &'a Caller, op: &'a Op, _: &'a [u32]) -> PendingAnswer<'a> {
         Box::pin(async move {
             self.delay().await;
             self.apply(&mut self.metadata.lock(), op.clone())

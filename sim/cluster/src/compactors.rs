@@ -141,9 +141,9 @@ struct CompactionWorker {
 }
 
 impl FileService for CompactionWorker {
-    fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op) -> PendingAnswer<'a> {
+    fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op, _: &'a [u32]) -> PendingAnswer<'a> {
         Box::pin(async move {
-            let Some(record) = &self.shared.record else { return self.session.change(caller, op).await };
+            let Some(record) = &self.shared.record else { return self.session.change(caller, op, &[]).await };
             let call = OpenCall::begin(record, self.client, caller, CallInput::Change(op.clone()));
             let result = self.execute(op, &call).await;
             Ok(call.end_for_worker(self.server, result)?.outcome?)

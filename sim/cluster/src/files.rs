@@ -105,7 +105,7 @@ impl SessionProxy {
 }
 
 impl FileService for SessionProxy {
-    fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op) -> PendingAnswer<'a> {
+    fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op, _: &'a [u32]) -> PendingAnswer<'a> {
         Box::pin(async move {
             let runner = self.client.runner(&self.env, caller.clone()).await?;
             self.answer(runner.change(op.clone()).await)

@@ -198,7 +198,7 @@ impl Worker<'_> {
         let plain = self.store.read(old, 0, old.plain_length).await?;
         assert_eq!(plain.len(), old.plain_length as usize, "a read of all of {old:?}");
         let slice = self.store.rewrite(slice, target, plain).await?;
-        self.leader.change(&Caller::ROOT, &Op::Rewrite { old: old.stored_id(), slice }).await.map(drop)
+        self.leader.change(&Caller::ROOT, &Op::Rewrite { old: old.stored_id(), slice }, &[]).await.map(drop)
     }
 
     /// Fails only if no new slice was stored. One file that is removed meanwhile must not pause the worker.
@@ -254,7 +254,7 @@ impl Worker<'_> {
         }
         let slice = self.store.write_as(slice, target, bytes.freeze()).await?;
         probe!("inline slices are stored on chunk servers");
-        self.leader.change(&Caller::ROOT, &Op::StoreInline { slice, places }).await.map(drop)
+        self.leader.change(&Caller::ROOT, &Op::StoreInline { slice, places }, &[]).await.map(drop)
     }
 
     /// Reads the job's extents, sorted by offset. Skips unreadable ones, so a lost slice does not block the
@@ -311,7 +311,7 @@ impl Worker<'_> {
         }
         let extents = granted.iter().zip(packed).flat_map(|(slice, packed)| packed.extents(*slice)).collect();
         let compact = Op::Compact { inode: job.inode, replaced, slices, extents };
-        self.leader.change(&Caller::ROOT, &compact).await.map(drop)
+        self.leader.change(&Caller::ROOT, &compact, &[]).await.map(drop)
     }
 }
 

@@ -176,7 +176,7 @@ mod tests {
     struct Service(AtomicU64);
 
     impl FileService for Service {
-        fn change<'a>(&'a self, _: &'a Caller, op: &'a Op) -> PendingAnswer<'a> {
+        fn change<'a>(&'a self, _: &'a Caller, op: &'a Op, _: &'a [u32]) -> PendingAnswer<'a> {
             let first = SliceId::new(0, op.slot(), 1 + 100 * self.0.fetch_add(1, Ordering::Relaxed)).unwrap();
             let answer = match *op {
                 Op::GrantSlices { count, .. } => Answer::Slices { first, count },

@@ -12,17 +12,8 @@ use mooseng_core::namespace::{Answer, Attr, Caller, Op, Query};
 /// Sends the metadata requests of open files. Permissions were checked at open.
 pub trait FileService: Send + Sync + 'static {
     /// If `caller` is not root, a change of the contents also clears the set-id bits.
-    fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op) -> PendingAnswer<'a>;
-
-    /// Like [`Self::change`], through handles. In a volume, it depends on their [`Size::replacements`], the target's first.
-    fn change_through<'a>(
-        &'a self,
-        caller: &'a Caller,
-        op: &'a Op,
-        _replacements: &'a [u32],
-    ) -> PendingAnswer<'a> {
-        self.change(caller, op)
-    }
+    /// In a volume, a change through handles depends on their [`Size::replacements`], the target's first.
+    fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op, replacements: &'a [u32]) -> PendingAnswer<'a>;
 
     fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a>;
 
@@ -128,7 +119,7 @@ pub enum Delegation {
 impl dyn FileService + '_ {
     /// Grants 1 to `count` slice ids, usable by any file in this file's slot.
     pub async fn grant(&self, inode: InodeId, count: u32) -> Result<Vec<SliceId>, FileError> {
-        match self.change(&Caller::ROOT, &Op::GrantSlices { inode, count }).await? {
+        match self.change(&Caller::ROOT, &Op::GrantSlices { inode, count }, &[]).await? {
             Answer::Slices { first, count } => {
                 Ok((0..u64::from(count)).filter_map(|at| first.plus(at)).collect())
             }
@@ -138,7 +129,7 @@ impl dyn FileService + '_ {
 
     /// Releases slices that will never be committed.
     pub(super) async fn abandon(&self, slices: Vec<SliceId>) -> Result<(), FileError> {
-        self.change(&Caller::ROOT, &Op::AbandonSlices { slices }).await.map(drop)
+        self.change(&Caller::ROOT, &Op::AbandonSlices { slices }, &[]).await.map(drop)
     }
 
     /// Changes a file's contents or size. Returns the new size.
@@ -148,7 +139,7 @@ impl dyn FileService + '_ {
         op: &Op,
         replacements: &[u32],
     ) -> Result<Size, FileError> {
-        match self.change_through(caller, op, replacements).await? {
+        match self.change(caller, op, replacements).await? {
             Answer::Attr(attr) => Ok((&attr).into()),
             other => Err(unexpected_reply(&other)),
         }
@@ -165,16 +156,7 @@ impl dyn FileService + '_ {
 }
 
 impl FileService for Session {
-    fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op) -> PendingAnswer<'a> {
-        self.change_through(caller, op, &[])
-    }
-
-    fn change_through<'a>(
-        &'a self,
-        caller: &'a Caller,
-        op: &'a Op,
-        replacements: &'a [u32],
-    ) -> PendingAnswer<'a> {
+    fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op, replacements: &'a [u32]) -> PendingAnswer<'a> {
         Box::pin(async move {
             let mut change = self.begin(op).await?;
             change.require_replacements(op, replacements);

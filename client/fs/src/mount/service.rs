@@ -46,16 +46,7 @@ impl Authorizer for MountSessions {
 }
 
 impl FileService for MountSessions {
-    fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op) -> PendingAnswer<'a> {
-        self.change_through(caller, op, &[])
-    }
-
-    fn change_through<'a>(
-        &'a self,
-        caller: &'a Caller,
-        op: &'a Op,
-        replacements: &'a [u32],
-    ) -> PendingAnswer<'a> {
+    fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op, replacements: &'a [u32]) -> PendingAnswer<'a> {
         Box::pin(async move { Ok(self.mutate(caller, op, replacements, Opens::No).await?.0?) })
     }
 

@@ -41,7 +41,7 @@ struct ViewMaps {
 }
 
 impl FileService for ViewMaps {
-    fn change<'a>(&'a self, _: &'a Caller, _: &'a Op) -> PendingAnswer<'a> {
+    fn change<'a>(&'a self, _: &'a Caller, _: &'a Op, _: &'a [u32]) -> PendingAnswer<'a> {
         Box::pin(std::future::ready(Err(Refusal::ReadOnly.into())))
     }
 

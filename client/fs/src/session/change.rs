@@ -96,7 +96,7 @@ impl NumberedChange {
         self.sequence
     }
 
-    /// See [`crate::file::FileService::change_through`].
+    /// See [`crate::file::FileService::change`].
     pub(crate) fn require_replacements(&mut self, op: &Op, replacements: &[u32]) {
         if op.shared_volume().is_some() {
             self.replacements = replacements.to_vec();

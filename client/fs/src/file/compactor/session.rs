@@ -89,8 +89,8 @@ impl Authorizer for WorkerSession {
 }
 
 impl FileService for WorkerSession {
-    fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op) -> PendingAnswer<'a> {
-        Box::pin(async move { self.current().await?.change(caller, op).await })
+    fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op, _: &'a [u32]) -> PendingAnswer<'a> {
+        Box::pin(async move { self.current().await?.change(caller, op, &[]).await })
     }
 
     fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a> {
