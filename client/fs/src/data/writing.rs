@@ -61,6 +61,20 @@ impl SliceStore {
         Ok(NewSlice { class: redundancy, format: SliceFormat { redundancy, ..new.format }, ..new })
     }
 
+    /// Either [`Self::inline_slice`] or [`Self::write_slice`].
+    pub async fn new_slice(
+        &self,
+        slice: SliceId,
+        class: FileClass,
+        plain: Bytes,
+        is_inline: bool,
+    ) -> Result<NewSlice, DataError> {
+        if is_inline {
+            return self.inline_slice(slice, class, plain).await;
+        }
+        self.write_slice(slice, class, plain).await
+    }
+
     /// Does a file keep a key of its own through this change of class?
     pub(crate) async fn keeps_key(&self, old: FileClass, new: FileClass) -> bool {
         let keeps_key = |table: &ServerTable, _| table.classes.check_keeps_key(old, new).is_ok();

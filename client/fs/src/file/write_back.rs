@@ -189,15 +189,10 @@ impl SharedFile {
             self.with(|state| state.is_write_through(number) || state.is_awaited(number, SYNCED_BYTES_MAX));
         let store = if is_synced { self.mount.store.direct() } else { self.mount.store.clone() };
         let slice_ids = self.slice_ids(packed.len()).await?;
-        let writes = slice_ids.iter().zip(packed).map(|(slice, packed)| {
-            let (store, bytes) = (store.clone(), packed.bytes.clone());
-            async move {
-                match is_inline {
-                    true => store.inline_slice(*slice, class, bytes).await,
-                    false => store.write_slice(*slice, class, bytes).await,
-                }
-            }
-        });
+        let writes = slice_ids.iter().zip(packed);
+        let writes = Vec::from_iter(
+            writes.map(|(slice, packed)| store.new_slice(*slice, class, packed.bytes.clone(), is_inline)),
+        );
         let extents =
             slice_ids.iter().zip(packed).flat_map(|(slice, packed)| packed.extents(*slice)).collect();
         match try_join_all(writes).await {

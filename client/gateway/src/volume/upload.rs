@@ -9,7 +9,7 @@ use futures::future::try_join_all;
 use mooseng_client::Session;
 use mooseng_client::file::FileService;
 use mooseng_core::class::FileClass;
-use mooseng_core::extent::{FileExtent, GRANT_MAX, SliceInfo};
+use mooseng_core::extent::{FileExtent, GRANT_MAX};
 use mooseng_core::id::{InodeId, SessionId, SliceId};
 use mooseng_core::namespace::Op;
 use mooseng_core::sync::Mutex;
@@ -84,28 +84,10 @@ impl<'a> Upload<'a> {
                 slice,
                 slice_offset: 0,
             });
-            writes.push(self.write(
-                slice,
-                class,
-                bytes.slice(start..start + piece.length as usize),
-                is_inline,
-            ));
+            let plain = bytes.slice(start..start + piece.length as usize);
+            writes.push(self.volume.gateway.store.new_slice(slice, class, plain, is_inline));
         }
         Ok(Stored { slices: try_join_all(writes).await?, extents })
-    }
-
-    async fn write(
-        &self,
-        slice: SliceId,
-        class: FileClass,
-        bytes: Bytes,
-        is_inline: bool,
-    ) -> Result<SliceInfo, Failure> {
-        let store = &self.volume.gateway.store;
-        if is_inline {
-            return Ok(store.inline_slice(slice, class, bytes).await?);
-        }
-        Ok(store.write_slice(slice, class, bytes).await?)
     }
 
     pub(super) async fn commit(self, command: VolumeCommand) -> Result<Progress, Failure> {
