@@ -24,34 +24,20 @@ struct LinkTasks {
 
 pub(crate) async fn report(gateway: Arc<Gateway>) {
     loop {
-        let links = gateway.all_links().iter().map(|link| link.report()).collect();
-        let volumes = gateway
-            .all_volumes()
-            .iter()
-            .filter_map(|volume| Some(volume.recent_work()?.status.clone()))
-            .collect();
-        let obstacles = gateway
-            .all_volumes()
-            .iter()
-            .filter_map(|volume| Some((volume.key, volume.obstacle()?)))
-            .collect();
-        let merge_failures = gateway
-            .all_volumes()
-            .iter()
-            .filter_map(|volume| Some((volume.key, volume.merge_failure()?)))
-            .collect();
-        let mut detours = BTreeSet::new();
-        for volume in gateway.all_volumes() {
-            detours.extend(volume.detour_targets().into_iter().map(|region| (volume.key, region)));
-        }
-        let report = GatewayReport {
+        let mut report = GatewayReport {
             gateway: gateway.config.entry.clone(),
-            links,
-            volumes,
-            obstacles,
-            merge_failures,
-            detours,
+            links: gateway.all_links().iter().map(|link| link.report()).collect(),
+            volumes: Vec::new(),
+            obstacles: BTreeMap::new(),
+            merge_failures: BTreeMap::new(),
+            detours: BTreeSet::new(),
         };
+        for volume in gateway.all_volumes() {
+            report.volumes.extend(volume.recent_work().map(|work| work.status.clone()));
+            report.obstacles.extend(volume.obstacle().map(|why| (volume.key, why)));
+            report.merge_failures.extend(volume.merge_failure().map(|why| (volume.key, why)));
+            report.detours.extend(volume.detour_targets().into_iter().map(|region| (volume.key, region)));
+        }
         if let Err(failure) = gateway.federate(FederationRequest::Report(report)).await {
             gateway.warn("cannot report to the metadata servers".to_owned(), &failure);
         }
@@ -93,11 +79,8 @@ fn update_links(gateway: &Arc<Gateway>, view: &View, links: &mut BTreeMap<Region
             heartbeats.entry(address.clone()).or_insert_with(|| {
                 let endpoint = Arc::new(Endpoint::new(env, gateway.route(address), principal.clone()));
                 link.state().endpoints.insert(address.clone(), endpoint.clone());
-                Task::spawn(
-                    env,
-                    "gateway heartbeats",
-                    heartbeat::send(gateway.clone(), link.clone(), endpoint),
-                )
+                let work = heartbeat::send(gateway.clone(), link.clone(), endpoint);
+                Task::spawn(env, "gateway heartbeats", work)
             });
         }
     }
