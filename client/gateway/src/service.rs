@@ -153,23 +153,16 @@ async fn answer(
             match view.peer(caller).cloned() {
                 Some(known) if known.contact.gateways != gateways => {
                     let contact = Contact { gateways, ..known.contact };
-                    gateway
-                        .command(FederationCommand::Announce {
-                            region: caller,
-                            contact,
-                            trusts: known.trusts,
-                        })
-                        .await?
+                    let trusts = known.trusts;
+                    gateway.command(FederationCommand::Announce { region: caller, contact, trusts }).await?
                 }
                 _ => view,
             }
         }
     };
     let table = view.current_table()?;
-    Ok((
-        PeerReply::Description { table, contact: view.contact.clone(), trusts: view.trusts(caller) },
-        Lane::Control,
-    ))
+    let reply = PeerReply::Description { table, contact: view.contact.clone(), trusts: view.trusts(caller) };
+    Ok((reply, Lane::Control))
 }
 
 /// Only a volume's own regions alter its entry.

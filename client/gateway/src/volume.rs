@@ -140,10 +140,7 @@ async fn drive(volume: &Volume) {
             relief::watch_resync(volume).boxed(),
             relief::report_space(volume).boxed(),
         ];
-        race(views.until(|| !volume.is_driver()), async {
-            join_all(tasks).await;
-        })
-        .await;
+        race(views.until(|| !volume.is_driver()), join_all(tasks).map(drop)).await;
         volume.forget_setbacks();
     }
 }
@@ -160,10 +157,7 @@ async fn exchange(volume: &Volume) {
             duplicates::run(volume).boxed(),
             relief::run(volume).boxed(),
         ];
-        race(volume.changed.until(|| !is_active()), async {
-            join_all(tasks).await;
-        })
-        .await;
+        race(volume.changed.until(|| !is_active()), join_all(tasks).map(drop)).await;
     }
 }
 
@@ -275,10 +269,8 @@ impl Volume {
         let has_changed = if let Some(seen) = state.heard.get_mut(&region) {
             seen.update(now, progress)
         } else {
-            state.heard.insert(
-                region,
-                Observation { progress: Arc::new(progress), received_at: now, vouched_at: None },
-            );
+            let seen = Observation { progress: Arc::new(progress), received_at: now, vouched_at: None };
+            state.heard.insert(region, seen);
             true
         };
         drop(state);
@@ -394,7 +386,10 @@ impl Volume {
     }
 
     pub(crate) async fn status_of(&self, region: RegionId) -> Result<MemberStatus, Failure> {
-        unpack_status(self.call_peer(region, Lane::Urgent, PeerCall::Status).await?, region)
+        match self.call_peer(region, Lane::Urgent, PeerCall::Status).await? {
+            PeerReply::Volume(VolumeReply::Status(status)) if status.region == region => Ok(*status),
+            _ => Err(Failure::unexpected()),
+        }
     }
 
     fn inline_bytes_max(&self) -> u64 {
@@ -414,13 +409,6 @@ impl Volume {
             self.gateway.warn(format!("volume {} cannot {attempt}", self.key.id.get()), failure);
         }
         sleep(self.env(), PAUSE).await;
-    }
-}
-
-fn unpack_status(reply: PeerReply, region: RegionId) -> Result<MemberStatus, Failure> {
-    match reply {
-        PeerReply::Volume(VolumeReply::Status(status)) if status.region == region => Ok(*status),
-        _ => Err(Failure::unexpected()),
     }
 }
 

@@ -19,25 +19,14 @@ pub(crate) const READ_BYTES_MAX: u64 = 1 << 20;
 pub(super) const READS_MAX: usize = 16;
 
 /// Cuts a range at the multiples of `bytes_max`.
-pub(crate) fn pieces(range: ByteRange, bytes_max: u64) -> Pieces {
-    Pieces { offset: range.offset, end: range.offset.saturating_add(range.length), bytes_max }
-}
-
-pub(crate) struct Pieces {
-    offset: u64,
-    end: u64,
-    bytes_max: u64,
-}
-
-impl Iterator for Pieces {
-    type Item = ByteRange;
-
-    fn next(&mut self) -> Option<ByteRange> {
-        let offset = self.offset;
-        let length = (self.bytes_max - offset % self.bytes_max).min(self.end - offset);
-        self.offset += length;
-        (length > 0).then_some(ByteRange { offset, length })
-    }
+pub(crate) fn pieces(range: ByteRange, bytes_max: u64) -> impl Iterator<Item = ByteRange> {
+    let end = range.offset.saturating_add(range.length);
+    let mut next = range.offset;
+    std::iter::from_fn(move || {
+        let piece = ByteRange { offset: next, length: (bytes_max - next % bytes_max).min(end - next) };
+        next += piece.length;
+        (piece.length > 0).then_some(piece)
+    })
 }
 
 pub(crate) fn whole(length: u64) -> ByteRange {

@@ -10,6 +10,7 @@ use crate::link::Lane;
 use crate::members::is_established;
 use crate::tasks::race;
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
 use mooseng_core::class::FileClass;
 use mooseng_core::env::sleep;
@@ -54,10 +55,7 @@ pub(super) async fn run(volume: &Volume) {
                 None => pending().await,
             }
         };
-        race(ended, async {
-            let _ = changed.await;
-        })
-        .await;
+        race(ended, changed.map(drop)).await;
     }
 }
 
