@@ -10,7 +10,6 @@ use crate::view::View;
 use crate::volume::PAUSE;
 use mooseng_client::Session;
 use mooseng_core::env::{Env, sleep};
-use mooseng_core::id::VolumeId;
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::sync::Mutex;
 use mooseng_core::time::{Instant, WallTime};
@@ -46,6 +45,10 @@ pub struct Operator {
 
 fn line(error: impl std::fmt::Display) -> String {
     error.to_string()
+}
+
+fn no_such_region(name: &str) -> String {
+    format!("{name}: no such region; see `mooseng region ls`")
 }
 
 impl Operator {
@@ -107,10 +110,7 @@ impl Operator {
         let found =
             table.regions.iter().rev().find(|(_, entry)| entry.name == name).map(|(region, _)| *region);
         // A successor of the same name is trusted only after this.
-        let region = view
-            .peer_named(name)
-            .or(found)
-            .ok_or_else(|| format!("{name}: no such region; see `mooseng region ls`"))?;
+        let region = view.peer_named(name).or(found).ok_or_else(|| no_such_region(name))?;
         if region == view.region() {
             return Err(format!("{name} is this region; run the command in another one"));
         }
@@ -165,19 +165,16 @@ impl Operator {
         self.view().await?.table().cloned().map_err(line)
     }
 
-    async fn view(&self) -> Result<View, String> {
-        View::after(&self.env, &self.session, &FederationRequest::Get).await.map_err(line)
+    async fn federate(&self, request: FederationRequest) -> Result<View, String> {
+        View::after(&self.env, &self.session, &request).await.map_err(line)
     }
 
-    async fn require_no_snapshot(&self, volume: VolumeId) -> Result<View, String> {
-        View::after(&self.env, &self.session, &FederationRequest::CheckNoSnapshot(volume)).await.map_err(line)
+    async fn view(&self) -> Result<View, String> {
+        self.federate(FederationRequest::Get).await
     }
 
     async fn command(&self, command: FederationCommand) -> Result<(), String> {
-        View::after(&self.env, &self.session, &FederationRequest::Command(command))
-            .await
-            .map(drop)
-            .map_err(line)
+        self.federate(FederationRequest::Command(command)).await.map(drop)
     }
 
     fn now(&self) -> Instant {

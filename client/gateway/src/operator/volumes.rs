@@ -1,6 +1,6 @@
 //! Creates, joins and removes this region's member of a volume.
 
-use super::{Operator, STEP_MAX, line};
+use super::{Operator, STEP_MAX, line, no_such_region};
 use crate::gateway::random_id;
 use crate::view::View;
 use mooseng_core::class::FileClass;
@@ -8,9 +8,9 @@ use mooseng_core::id::{InodeId, RegionId, VolumeId};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{Answer, Name, Op, Query, Refusal};
 use mooseng_volume::{
-    FederationCommand, FederationTable, LocalLimits, MemberCommand, MemberId, MemberStatus, Mode, NewMember,
-    Order, Peer, Phase, Settings, TableEdit, VolumeCommand, VolumeEntry, VolumeError, VolumeKey, VolumeQuery,
-    VolumeReply, VolumeRequest,
+    FederationCommand, FederationRequest, FederationTable, LocalLimits, MemberCommand, MemberId,
+    MemberStatus, Mode, NewMember, Order, Peer, Phase, Settings, TableEdit, VolumeCommand, VolumeEntry,
+    VolumeError, VolumeKey, VolumeQuery, VolumeReply, VolumeRequest,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -66,10 +66,7 @@ fn invited(view: &View, names: &[String]) -> Result<BTreeSet<RegionId>, String> 
         regions.extend(view.peers().map(|(region, _)| region));
     }
     for name in names.iter().filter(|name| *name != view.name(view.region())) {
-        regions.insert(
-            view.peer_named(name)
-                .ok_or_else(|| format!("{name}: no such region; see `mooseng region ls`"))?,
-        );
+        regions.insert(view.peer_named(name).ok_or_else(|| no_such_region(name))?);
     }
     Ok(regions)
 }
@@ -117,13 +114,8 @@ impl Operator {
         }
         if is_unfinished {
             entry.regions = regions;
-            let status = self
-                .add_member(NewMember {
-                    is_first: true,
-                    class: site.class,
-                    ..self.new_member(&view, id, &entry, limits)
-                })
-                .await?;
+            let new = self.new_member(&view, id, &entry, limits);
+            let status = self.add_member(NewMember { is_first: true, class: site.class, ..new }).await?;
             self.attach(id, &site).await?;
             self.edit(TableEdit::PutVolume(VolumeEntry { regions: status.settings.invited, ..entry }))
                 .await?;
@@ -199,7 +191,7 @@ impl Operator {
 
     /// Leaves the volume, and deletes this region's copy. With the last member, the volume ends.
     pub async fn remove_volume(&self, volume: VolumeId) -> Result<(), String> {
-        let view = self.require_no_snapshot(volume).await?;
+        let view = self.federate(FederationRequest::CheckNoSnapshot(volume)).await?;
         let region = view.region();
         let mut is_alone = false;
         if let Some(status) = self.status(volume).await? {
@@ -290,7 +282,7 @@ impl Operator {
         self.command(FederationCommand::Accept { volume: key, is_accepted: true }).await?;
         if self.status(key.id).await?.is_none() {
             // One may have been taken during the removal of an earlier volume. The new root has the same inode.
-            self.require_no_snapshot(key.id).await?;
+            self.federate(FederationRequest::CheckNoSnapshot(key.id)).await?;
             self.call(key.id, VolumeRequest::Command(VolumeCommand::Create(Box::new(new)))).await?;
         }
         let status = self.status(key.id).await?.filter(|status| status.progress.volume == key);
@@ -342,12 +334,8 @@ impl Operator {
     }
 
     async fn status(&self, volume: VolumeId) -> Result<Option<MemberStatus>, String> {
-        match self
-            .session
-            .call_volume(volume, &VolumeRequest::Query(VolumeQuery::Status))
-            .await
-            .map_err(line)?
-        {
+        let request = VolumeRequest::Query(VolumeQuery::Status);
+        match self.session.call_volume(volume, &request).await.map_err(line)? {
             VolumeReply::Status(status) => Ok(Some(*status)),
             VolumeReply::Failed(VolumeError::Unknown) => Ok(None),
             VolumeReply::Failed(error) => Err(line(error)),
