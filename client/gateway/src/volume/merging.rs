@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Max payload bytes of one log entry. They are in memory at once.
 const ENTRY_PAYLOAD_BYTES_MAX: u64 = 32 << 20;
 const PAYLOADS_IN_FLIGHT_MAX: usize = 64;
+const EARLY: &str = "a change has arrived before its cause";
 
 pub(super) struct Delivery {
     pub(super) batch: Batch,
@@ -85,11 +86,7 @@ impl Merger {
             let Some(first) = batch.changes.first().map(|change| change.id) else { return Ok(()) };
             let next = admissible(&work.status, &batch)?;
             let count = self.fitting(next, transfer.changes_max, transfer.is_cache);
-            let changes = batch.changes[..count].to_vec();
-            match self
-                .merge_entry(&transfer, Batch { sender: batch.sender, epoch: batch.epoch, changes })
-                .await
-            {
+            match self.merge_entry(&transfer, head(&batch, count)).await {
                 Ok(()) if self.merged.has(first) => {
                     busy = BusyWait::default();
                     has_stalled = false;
@@ -97,7 +94,7 @@ impl Merger {
                 }
                 Ok(()) if has_stalled => {
                     *self = Self::default();
-                    let failure = Failure::unavailable("a change has arrived before its cause");
+                    let failure = Failure::unavailable(EARLY);
                     note_failure(volume, first, &failure);
                     return Err(failure);
                 }
@@ -109,7 +106,12 @@ impl Merger {
                     transfer.changes_max = count / 2
                 }
                 // Lost bytes stop the merge, so that the older version stays. Erased ones must not stop other files.
-                Err(Failure::Volume(VolumeError::Erased(_))) => self.merge_first(volume, &batch).await?,
+                Err(Failure::Volume(VolumeError::Erased(_))) => {
+                    self.merge_without_payloads(volume, head(&batch, 1)).await?;
+                    if !self.merged.has(first) {
+                        return Err(Failure::unavailable(EARLY));
+                    }
+                }
                 Err(failure) => {
                     note_failure(volume, first, &failure);
                     busy.after(volume.env(), failure).await?;
@@ -202,17 +204,6 @@ impl Merger {
         self.merge_without_payloads(volume, batch).await
     }
 
-    /// Merges the first change without its payload.
-    async fn merge_first(&mut self, volume: &Volume, batch: &Batch) -> Result<(), Failure> {
-        let changes = batch.changes[..1].to_vec();
-        self.merge_without_payloads(volume, Batch { sender: batch.sender, epoch: batch.epoch, changes })
-            .await?;
-        if !self.merged.has(batch.changes[0].id) {
-            return Err(Failure::unavailable("a change has arrived before its cause"));
-        }
-        Ok(())
-    }
-
     /// The member fetches their bytes later.
     async fn merge_without_payloads(&mut self, volume: &Volume, batch: Batch) -> Result<(), Failure> {
         let needed = batch.changes.iter().flat_map(|change| self.needed(change));
@@ -243,6 +234,11 @@ impl Merger {
         }
         Ok(())
     }
+}
+
+/// The first changes of a batch.
+fn head(batch: &Batch, count: usize) -> Batch {
+    Batch { sender: batch.sender, epoch: batch.epoch, changes: batch.changes[..count].to_vec() }
 }
 
 fn note_failure(volume: &Volume, change: ChangeId, failure: &Failure) {
