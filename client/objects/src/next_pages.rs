@@ -11,7 +11,7 @@ use futures::channel::oneshot;
 use futures::future::{self, join_all};
 use mooseng_core::env::timeout;
 use mooseng_core::probe;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -29,12 +29,8 @@ type Ended = future::Shared<oneshot::Receiver<()>>;
 pub(crate) struct NextPages(Mutex<BTreeMap<Position, Ended>>);
 
 impl NextPages {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Position, Ended>> {
-        self.0.lock()
-    }
-
     pub(crate) async fn wait_for_all(&self) {
-        let all = Vec::from_iter(self.lock().values().cloned());
+        let all = Vec::from_iter(self.0.lock().values().cloned());
         join_all(all).await;
     }
 }
@@ -46,7 +42,7 @@ impl Request {
         wanted: &ListRequest,
     ) -> Result<ListPage, Error> {
         let position = (bucket.to_owned(), Scan::new(wanted)?.after.last_key);
-        let read_ahead = self.shared.next_pages.lock().get(&position).cloned();
+        let read_ahead = self.shared.next_pages.0.lock().get(&position).cloned();
         if let Some(ended) = read_ahead {
             // Otherwise both would make the same calls.
             let _ = ended.await;
@@ -64,7 +60,7 @@ impl Request {
         let position = (bucket.to_owned(), next.marker.clone());
         let (sender, ended) = oneshot::channel();
         {
-            let mut pages = self.shared.next_pages.lock();
+            let mut pages = self.shared.next_pages.0.lock();
             if pages.len() >= PAGES_MAX || pages.contains_key(&position) {
                 return;
             }
@@ -77,7 +73,7 @@ impl Request {
             let Shared { env, next_pages, .. } = &*request.shared;
             // The client's own request reports a failure.
             let _ = timeout(env, READ_MAX, request.list(&position.0, &wanted).boxed()).await;
-            next_pages.lock().remove(&position);
+            next_pages.0.lock().remove(&position);
             let _ = sender.send(());
         });
     }

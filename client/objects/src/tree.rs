@@ -22,12 +22,6 @@ impl NewMode {
     }
 }
 
-/// The file of an object.
-struct Found {
-    parent: InodeId,
-    file: Attr,
-}
-
 impl Request {
     pub(crate) async fn bucket(&self, name: &Name) -> Result<Attr, Error> {
         self.find_kind(self.mount().root(), name, FileKind::Directory).await?.ok_or(Error::NoSuchBucket)
@@ -48,12 +42,6 @@ impl Request {
     /// The last of these directories, if all exist.
     pub(crate) async fn find_directory(&self, directories: &[Name]) -> Result<Option<InodeId>, Error> {
         Ok(self.walk(directories).await?.get(directories.len() - 1).map(|last| last.inode))
-    }
-
-    async fn find_object(&self, location: &Location) -> Result<Option<Found>, Error> {
-        let Some(parent) = self.find_directory(&location.directories).await? else { return Ok(None) };
-        let file = self.find_kind(parent, &location.name, FileKind::Regular).await?;
-        Ok(file.map(|file| Found { parent, file }))
     }
 
     /// Makes the directories of a key, and returns the last. `None` if a DELETE has removed one meanwhile.
@@ -124,10 +112,13 @@ impl Request {
 
     async fn unlink(&self, location: &Location, condition: &Condition) -> Result<(), Error> {
         for _ in 0..TRIES_MAX {
-            let found = self.find_object(location).await?;
-            let current = found.as_ref().map(|found| &found.file);
-            let Ok(expected) = self.expectation(condition, current).await? else { continue };
-            let Some(Found { parent, .. }) = found else { return Ok(()) };
+            let parent = self.find_directory(&location.directories).await?;
+            let file = match parent {
+                Some(parent) => self.find_kind(parent, &location.name, FileKind::Regular).await?,
+                None => None,
+            };
+            let Ok(expected) = self.expectation(condition, file.as_ref()).await? else { continue };
+            let (Some(parent), Some(_)) = (parent, file) else { return Ok(()) };
             let is_conditional = expected.is_some();
             match self.change(Op::Unlink { parent, name: location.name.clone(), expected }).await? {
                 Ok(_) => return Ok(()),
