@@ -51,18 +51,12 @@ pub(crate) enum Algorithm {
 
 impl Algorithm {
     fn parse(name: &str) -> S3Result<Self> {
-        Ok(match name.to_ascii_lowercase().trim_start_matches(PREFIX) {
-            "crc32" => Self::Crc(CrcKind::Crc32),
-            "crc32c" => Self::Crc(CrcKind::Crc32c),
-            "crc64nvme" => Self::Crc(CrcKind::Crc64Nvme),
-            "sha1" => Self::Sha1,
-            "sha256" => Self::Sha256,
-            _ => {
-                return Err(s3_error!(
-                    NotImplemented,
-                    "use the checksum CRC32, CRC32C, CRC64NVME, SHA1 or SHA256"
-                ));
-            }
+        let name = name.to_ascii_lowercase();
+        let is_named = |known: &Self| known.header()[PREFIX.len()..] == *name.trim_start_matches(PREFIX);
+        let crcs = [CrcKind::Crc32, CrcKind::Crc32c, CrcKind::Crc64Nvme].map(Self::Crc);
+        let found = crcs.into_iter().chain([Self::Sha1, Self::Sha256]).find(is_named);
+        found.ok_or_else(|| {
+            s3_error!(NotImplemented, "use the checksum CRC32, CRC32C, CRC64NVME, SHA1 or SHA256")
         })
     }
 

@@ -110,10 +110,7 @@ impl Keys {
             *warned = Some(Instant::now());
             let name = key.export.export.name();
             let held = format!("{} MiB and {} connections", key.memory.held(), key.connections.held());
-            self.log(
-                LogLevel::Warning,
-                format!("the export {name} has used its share of {resource}; it holds {held}"),
-            );
+            self.warn(format!("the export {name} has used its share of {resource}; it holds {held}"));
         }
         s3_error!(SlowDown, "this access key has used its share of {resource}; send fewer requests at a time")
     }
@@ -130,10 +127,7 @@ impl Keys {
         };
         let opened = timeout(OPEN_MAX, find_or_open).await.unwrap_or_else(|late| Err(late.into()));
         opened.map_err(|error| {
-            self.log(
-                LogLevel::Warning,
-                format!("cannot mount the export {}: {error}", key.export.export.name()),
-            );
+            self.warn(format!("cannot mount the export {}: {error}", key.export.export.name()));
             s3_error!(ServiceUnavailable, "the server cannot mount the export; its log says why")
         })
     }
@@ -153,7 +147,7 @@ impl Keys {
             if let Err(error) = &refreshed
                 && !is_failing
             {
-                self.log(LogLevel::Warning, format!("cannot list the access keys: {error}"));
+                self.warn(format!("cannot list the access keys: {error}"));
             }
             is_failing = refreshed.is_err();
             self.all().iter().for_each(|key| key.close_if_idle());
@@ -218,8 +212,8 @@ impl Keys {
         metrics
     }
 
-    fn log(&self, level: LogLevel, line: String) {
-        self.broker.connection().env().log(level, line);
+    fn warn(&self, line: String) {
+        self.broker.connection().env().log(LogLevel::Warning, line);
     }
 }
 
