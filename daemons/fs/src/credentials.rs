@@ -88,16 +88,14 @@ pub fn decode(text: &[u8]) -> Option<Credential> {
 pub fn load(path: &Path) -> Result<Credential, CredentialError> {
     let mut text = Vec::new();
     File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut text)).map_err(|error| {
-        CredentialError::new(
-            path,
-            match error.kind() {
-                io::ErrorKind::NotFound => "does not exist; name another file with --credential".to_owned(),
-                io::ErrorKind::PermissionDenied => {
-                    "permission denied; run as its owner, or name your own with --credential".to_owned()
-                }
-                _ => format!("{error}; name another file with --credential"),
-            },
-        )
+        let problem = match error.kind() {
+            io::ErrorKind::NotFound => "does not exist; name another file with --credential".to_owned(),
+            io::ErrorKind::PermissionDenied => {
+                "permission denied; run as its owner, or name your own with --credential".to_owned()
+            }
+            _ => format!("{error}; name another file with --credential"),
+        };
+        CredentialError::new(path, problem)
     })?;
     decode(&text).ok_or_else(|| CredentialError::damaged(path, "has no certificate or no key in PEM format"))
 }

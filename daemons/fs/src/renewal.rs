@@ -128,9 +128,6 @@ pub async fn once(env: &RealEnv, path: &Path, stored: &Credential, servers: &[Ad
 /// A file that names the metadata servers goes on naming them.
 fn replace(path: &Path, credential: &Credential, members: Vec<Address>) -> Result<(), CredentialError> {
     let named = credentials::servers(path);
-    credentials::save_renewed(
-        path,
-        credential,
-        if named.is_empty() || members.is_empty() { &named } else { &members },
-    )
+    let servers = if named.is_empty() || members.is_empty() { named } else { members };
+    credentials::save_renewed(path, credential, &servers)
 }
