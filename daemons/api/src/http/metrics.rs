@@ -137,10 +137,11 @@ impl Collector for Metrics {
                 Some((_, Value::Histogram(_))) => MetricType::Histogram,
                 _ => MetricType::Gauge,
             };
+            let mut declarations = include_str!("metrics.txt").lines();
+            let declared = declarations.find_map(|line| line.strip_prefix(name)?.strip_prefix(" | "));
+            let help = declared.and_then(|rest| rest.rsplit(" | ").next()).unwrap_or(name);
             // The encoder appends the suffix to each counter.
-            let name = name.trim_end_matches("_total");
-            let help = name.trim_start_matches("mooseng_").replace('_', " ");
-            let mut family = encoder.encode_descriptor(name, &help, None, kind)?;
+            let mut family = encoder.encode_descriptor(name.trim_end_matches("_total"), help, None, kind)?;
             for (labels, value) in samples {
                 if labels.is_empty() {
                     value.encode(&mut family)?;
@@ -197,6 +198,7 @@ mod tests {
         }
         let text = Metrics::of_recorder(&recorder).into_text();
         assert!(text.contains("\nmooseng_disk_read_bytes_total 7\n"), "{text}");
+        assert!(text.contains("# HELP mooseng_disk_read_bytes_total The bytes that a server"), "{text}");
         for (bound, count) in [("0.001", 0), ("0.0025", 1), ("0.005", 2), ("+Inf", 3)] {
             let line = text.lines().find(|line| line.contains(&format!("le=\"{bound}\"")));
             assert!(line.is_some_and(|line| line.ends_with(&format!("}} {count}"))), "{bound} in {text}");
