@@ -9,6 +9,7 @@ mod features;
 mod layers;
 mod limits;
 mod records;
+mod reference;
 mod source;
 mod words;
 
