@@ -32,9 +32,7 @@ impl FileError {
     pub(super) fn is_transient(&self) -> bool {
         match self {
             Self::TimedOut { .. } | Self::NoSpace { .. } | Self::SessionLost | Self::StoreFirst => true,
-            Self::Refused(refusal) => {
-                matches!(refusal, Refusal::NotPending | Refusal::TooManyPending | Refusal::ServerRetired)
-            }
+            Self::Refused(refusal) => refusal.asks_to_store_again() || *refusal == Refusal::TooManyPending,
             Self::Fenced | Self::TooLarge | Self::Io { .. } => false,
         }
     }
