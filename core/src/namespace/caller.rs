@@ -21,6 +21,11 @@ impl Caller {
         self.uid == 0
     }
 
+    /// Is it root, and no user whose request runs as root because of a capability? That one keeps its groups.
+    pub fn is_root_itself(&self) -> bool {
+        self.is_root() && self.groups.is_empty()
+    }
+
     pub fn in_group(&self, gid: u32) -> bool {
         self.gid == gid || self.groups.contains(&gid)
     }

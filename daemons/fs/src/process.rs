@@ -66,6 +66,9 @@ pub fn client_info(program: &str) -> ClientInfo {
 /// The effective user and the groups of this process.
 pub fn own_caller() -> Caller {
     let gid = getegid().as_raw();
+    if geteuid().is_root() {
+        return Caller { gid, ..Caller::ROOT };
+    }
     let others = getgroups().unwrap_or_default().into_iter().map(|group| group.as_raw());
     let mut groups = Vec::from_iter(others.take(CALLER_GROUPS_MAX));
     // An empty list would mean that the groups are unknown.

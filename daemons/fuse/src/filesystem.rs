@@ -302,7 +302,7 @@ impl Filesystem for Adapter {
             match wanted {
                 None => Ok(argument.encode(mount.getattr(&caller, inode).await?.flags)),
                 Some(flags) => {
-                    let is_capable = process.has_over(Capability::LinuxImmutable, Caller::ROOT.uid);
+                    let is_capable = process.has(Capability::LinuxImmutable);
                     let caller = if is_capable { mount.on_behalf_of(&caller) } else { caller };
                     mount.change(&caller, &Op::SetFlags { inode, flags }).await.map(|_| Vec::new())
                 }

@@ -77,6 +77,13 @@ impl Process {
             && self.read("uid_map").is_some_and(|map| maps_user(&map, uid))
     }
 
+    /// Does it have a capability for the whole mount? Root in a container can make a user namespace that maps all users.
+    pub(super) fn has(self, capability: Capability) -> bool {
+        let namespace = |process: Self| std::fs::read_link(format!("/proc/{}/ns/user", process.0)).ok();
+        self.has_over(capability, Caller::ROOT.uid)
+            && namespace(self).is_some_and(|own| Some(own) == namespace(Self::current()))
+    }
+
     /// Resolves when a signal is pending that will end the process. As on a local disk, one with a handler waits.
     pub(super) async fn fatal_signal(self) {
         tokio::time::sleep(SIGNAL_POLL_DELAY).await;

@@ -111,7 +111,7 @@ impl Adapter {
             let all = mount.listxattr(&mount.on_behalf_of(&caller), inode).await;
             let all = mount.or_removed(inode, all, |_| Ok(Bytes::new()))?;
             let has_trusted = all.split(|byte| *byte == 0).any(|name| name.starts_with(b"trusted."));
-            if !has_trusted || process.has_over(Capability::SysAdmin, Caller::ROOT.uid) {
+            if !has_trusted || process.has(Capability::SysAdmin) {
                 return Ok(all);
             }
             mount.listxattr(&caller, inode).await
@@ -132,7 +132,7 @@ impl Adapter {
             }
             if let Op::SetClass { inode, class } = op {
                 // The root of a container is a tenant.
-                if caller.is_root() && !process.has_over(Capability::SysAdmin, Caller::ROOT.uid) {
+                if caller.is_root() && !process.has(Capability::SysAdmin) {
                     return Err(Refusal::NotPermitted.into());
                 }
                 mount.check_keeps_key(inode, class).await?;

@@ -139,7 +139,8 @@ impl Model {
             _ => own == demanded,
         };
         let has_data = matches!(self.nodes[&node].kind, FileKind::Regular | FileKind::Directory);
-        (caller.uid != 0 && has_data && !is_met).then_some(Refusal::CrossesClasses)
+        ((caller.uid != 0 || !caller.groups.is_empty()) && has_data && !is_met)
+            .then_some(Refusal::CrossesClasses)
     }
 
     pub(super) fn set_flags_refusals(&self, caller: &Caller, node: NodeKey, bits: u8) -> Vec<Refusal> {

@@ -70,7 +70,7 @@ pub(super) fn check_class(
 ) -> Result<(), Refusal> {
     let is_met = !matches!(inode.kind, FileKind::Regular | FileKind::Directory)
         || inode.class().meets(directory.class());
-    let is_operator = || ctx.caller.is_root() && state.export_of(ctx.session).is_none();
+    let is_operator = || ctx.caller.is_root_itself() && state.export_of(ctx.session).is_none();
     if plant!("move-ignores-class", is_met, true) || is_operator() {
         Ok(())
     } else {

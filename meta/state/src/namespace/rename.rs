@@ -104,7 +104,8 @@ pub(crate) fn rename<'a>(
 /// Does the provisioner move a finished claim, whose class it has chosen, into the root of its export? No pod sees that root.
 fn adds_claim(state: &State, ctx: &ApplyContext<'_>, target_parent: InodeId) -> bool {
     let export = state.export_of(ctx.session).and_then(|owner| state.exports.get(owner));
-    ctx.caller.is_root() && export.is_some_and(|export| export.rule.quotas && export.root == target_parent)
+    ctx.caller.is_root_itself()
+        && export.is_some_and(|export| export.rule.quotas && export.root == target_parent)
 }
 
 /// The inode that takes the source's name. It is in the slot of the target's parent, whose group decides the rename.
