@@ -149,9 +149,15 @@ impl<'a> Gate<'a> {
             let is_known = attr.class.plain().is_some() || classes.definition(attr.class).is_some();
             is_known && classes.check_keeps_key(attr.class, class).is_ok()
         };
+        // Its files would keep their class, and could then follow it into a directory that demands the key.
+        let hides_files = |attr: Attr| {
+            inode.kind() == IdKind::Directory
+                && classes.check_keeps_key(class, attr.class).is_err()
+                && !self.state.namespace.is_empty_directory(inode)
+        };
         let may_choose = export.classes.contains(&classes.name_of(class))
             && (caller.is_root() || !export.rule.quotas)
-            && self.state.attr(inode).is_none_or(keeps_key);
+            && self.state.attr(inode).is_none_or(|attr| keeps_key(attr) && !hides_files(attr));
         if plant!("export-chooses-any-class", may_choose, true) { Ok(()) } else { Err(Refusal::NotPermitted) }
     }
 

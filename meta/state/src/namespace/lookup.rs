@@ -52,7 +52,7 @@ impl Namespace {
             .map(|(key, entry)| (key.cookie, entry))
     }
 
-    pub(crate) fn is_empty_directory(&self, directory: InodeId) -> bool {
+    pub fn is_empty_directory(&self, directory: InodeId) -> bool {
         let first = self.entries.first_from(&EntryKey { directory, cookie: 0 });
         plant!(
             "control-emptiness-by-listing",
