@@ -19,6 +19,9 @@ mod tests;
 /// Max entries per ACL. Linux's FUSE client passes at most one page.
 pub const ACL_ENTRIES_MAX: usize = 511;
 
+/// An ACL with more entries below its mask counts in quotas.
+const FREE_ENTRIES: usize = 32;
+
 const VERSION: u32 = 2;
 const ENTRY_BYTES: usize = 8;
 /// The ID in entries that name no user or group.
@@ -119,6 +122,12 @@ impl Acl {
     /// Does it have more entries than a mode can express?
     pub fn is_extended(&self) -> bool {
         !self.masked.is_empty()
+    }
+
+    /// What it counts in quotas.
+    pub fn charged_kib(&self) -> u8 {
+        let entries = self.masked.len();
+        if entries <= FREE_ENTRIES { 0 } else { (entries * ENTRY_BYTES).div_ceil(1 << 10) as u8 }
     }
 
     /// A user and a group for each named entry, and for the others. The ID that an entry does not name matches none.

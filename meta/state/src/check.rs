@@ -13,7 +13,6 @@ use crate::namespace::entry;
 use crate::{EntryKey, EntryRecord, Inode, State, SymlinkTarget, volumes};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::FileKind;
-use mooseng_core::namespace::rules::effects::charged_kib;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Max defects listed.
@@ -123,8 +122,9 @@ fn check_owners(state: &State) -> Result<(), String> {
     if let Some((key, _)) = state.namespace.xattrs().iter().find(|(key, _)| is_unmarked(key.inode)) {
         return Err(format!("{:?} has an extended attribute and no mark for it", key.inode));
     }
-    for (id, record) in state.namespace.inodes().iter().filter(|(_, record)| record.may_have_xattrs()) {
-        if record.xattr_kib != charged_kib(state.namespace.xattr_lengths(*id)) {
+    let has_attributes = |record: &Inode| record.may_have_xattrs() || record.acls.kinds().next().is_some();
+    for (id, record) in state.namespace.inodes().iter().filter(|(_, record)| has_attributes(record)) {
+        if record.xattr_kib != state.namespace.count_xattr_kib(*id) {
             return Err(format!("{id}: its extended attributes are miscounted"));
         }
     }

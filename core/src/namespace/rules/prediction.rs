@@ -73,6 +73,11 @@ struct Predictor<'a> {
     change: &'a LocalChange,
 }
 
+/// Credit pays for no ACL.
+fn is_free(acl: Option<&Acl>) -> bool {
+    acl.is_none_or(|acl| acl.charged_kib() == 0)
+}
+
 fn require(condition: bool) -> Option<()> {
     condition.then_some(())
 }
@@ -119,6 +124,7 @@ impl Predictor<'_> {
         let caller = &self.change.caller;
         permission::may_own(caller, uid, gid).ok()?;
         let default_acl = self.acl(&directory, AclKind::Default)?;
+        require(is_free(default_acl.as_ref()))?;
         let default_acl = plant!("prediction-ignores-default-acl", default_acl.as_ref(), None);
         let flags = InodeFlags::NONE;
         let wanted = Permissions { kind, mode: mode & MODE_MASK, uid, gid, flags, acls: AclSummary::NONE };
@@ -265,6 +271,7 @@ impl Predictor<'_> {
         let (mode, acl) =
             effects::changed_acl(&self.change.caller, Permissions::from(&attr), kind, value, squashes)
                 .ok()?;
+        require(is_free(acl.as_ref()))?;
         let acls = match kind {
             AclKind::Access => AclSummary::of(acl.as_ref(), attr.acls.has(AclKind::Default)),
             AclKind::Default => AclSummary::of(self.acl(&attr, AclKind::Access)?.as_ref(), acl.is_some()),
@@ -294,6 +301,7 @@ impl Predictor<'_> {
     /// Credit pays only for lengths.
     fn has_free_xattrs(&self, attr: &Attr) -> Option<bool> {
         let sizes = self.xattr_sizes(attr)?;
+        require(is_free(self.acl(attr, AclKind::Access)?.as_ref()))?;
         Some(effects::charged_kib(sizes.iter().map(|(name, length)| (name.as_bytes(), *length))) == 0)
     }
 

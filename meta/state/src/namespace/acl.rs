@@ -59,6 +59,15 @@ impl Namespace {
         self.acl_summary(id)
     }
 
+    /// What an inode's ACL of this kind counts in quotas.
+    pub(crate) fn acl_kib(&self, id: InodeId, kind: AclKind) -> u8 {
+        self.acls.get(&(id, kind)).map_or(0, Acl::charged_kib)
+    }
+
+    pub(crate) fn acls_kib(&self, id: InodeId) -> u8 {
+        AclKind::ALL.into_iter().map(|kind| self.acl_kib(id, kind)).sum()
+    }
+
     fn acl_summary(&self, id: InodeId) -> AclSummary {
         AclSummary::of(
             self.acls.get(&(id, AclKind::Access)),

@@ -98,7 +98,7 @@ impl State {
     ) -> Result<Option<Remains>, Refusal> {
         let holder = |inode| held.iter().find(|(_, fact)| fact.item.inode == inode && fact.item.may_change());
         let known_weight = |inode| match &change.created {
-            Some(created) if created.id == inode => Some(Amount::of(&created.inode)),
+            Some(created) if created.id == inode => Some(Amount::of_new(inode, &created.inode)),
             _ => holder(inode)?.1.weight,
         };
         if let Some(created) = &change.created {

@@ -57,6 +57,7 @@ fn inherit(
     inode.gid = inherited.gid;
     inode.mode = inherited.mode;
     inode.acls = inherited.acls;
+    inode.xattr_kib = default_acl.as_ref().map_or(0, Acl::charged_kib) * inode.acls.kinds().count() as u8;
     default_acl
 }
 

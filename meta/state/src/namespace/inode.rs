@@ -55,7 +55,7 @@ pub struct Inode {
     /// How many of a regular file's latest versions have left its contents and size as they were. Saturates.
     /// In the root of a volume, it marks that the volume is dropped.
     attribute_changes: u8,
-    /// What its extended attributes count in quotas.
+    /// What its extended attributes and ACLs count in quotas.
     pub(crate) xattr_kib: u8,
     pub(crate) uid: u32,
     pub(crate) gid: u32,

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::{effects, permission};
 use mooseng_core::namespace::{Answer, Outcome, Refusal, XattrMode, XattrName};
-use mooseng_core::plant;
 
 /// Sets an extended attribute.
 ///
@@ -24,13 +23,10 @@ pub(crate) fn set(
         return set_acl::set(state, ctx, inode, kind, value);
     }
     permission::may_set_xattr(ctx.caller, state.namespace.inode_with_acl(inode)?, name)?;
-    let kib = effects::check_xattr(state.namespace.xattr_lengths(inode), name, value, mode)?;
-    let growth = (u64::from(kib) << 10).saturating_sub(state.namespace.xattr_bytes(inode));
-    if plant!("xattrs-evade-quota", growth > 0, false) {
-        state.check_owners_of_growth(inode, growth, ctx.time)?;
-        state.check_growth(inode, growth, ctx.time)?;
-    }
+    effects::check_xattr(state.namespace.xattr_lengths(inode), name, value, mode)?;
+    state.check_xattr_growth(inode, state.namespace.xattr_growth(inode, name, value, mode), ctx.time)?;
     state.namespace.xattrs.insert(XattrKey::new(inode, name), Xattr(value[..].into()));
+    let kib = state.namespace.count_xattr_kib(inode);
     state.change_inode(inode, |node| {
         node.mark_xattrs();
         node.xattr_kib = kib;

@@ -4,7 +4,9 @@ use crate::store::field::keyed_records;
 use crate::{Namespace, State, fields};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::effects::{XATTR_FREE_BYTES, charged_kib, check_xattr};
-use mooseng_core::namespace::{Op, XATTR_VALUE_BYTES_MAX, XattrName};
+use mooseng_core::namespace::{Acl, Op, Refusal, XATTR_VALUE_BYTES_MAX, XattrMode, XattrName};
+use mooseng_core::plant;
+use mooseng_core::time::WallTime;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct XattrKey {
@@ -41,7 +43,33 @@ impl Namespace {
         self.xattrs_of(inode).map(|(key, xattr)| (key.name(), xattr.0.len()))
     }
 
-    /// What the attributes of an inode count in quotas.
+    /// Counts what the inode's record must have as `xattr_kib`.
+    pub(crate) fn count_xattr_kib(&self, inode: InodeId) -> u8 {
+        charged_kib(self.xattr_lengths(inode)).saturating_add(self.acls_kib(inode))
+    }
+
+    /// By how much this operation would raise what an inode's attributes and ACLs count in quotas.
+    pub(crate) fn xattr_growth(
+        &self,
+        inode: InodeId,
+        name: &XattrName,
+        value: &[u8],
+        mode: XattrMode,
+    ) -> u64 {
+        let [before, after] = match name.acl_kind() {
+            Some(kind) => {
+                let acl = Acl::decode(value).ok().flatten();
+                [self.acl_kib(inode, kind), acl.as_ref().map_or(0, Acl::charged_kib)]
+            }
+            None => {
+                let after = check_xattr(self.xattr_lengths(inode), name, value, mode);
+                [charged_kib(self.xattr_lengths(inode)), after.unwrap_or(0)]
+            }
+        };
+        u64::from(after.saturating_sub(before)) << 10
+    }
+
+    /// What the attributes and ACLs of an inode count in quotas.
     pub(crate) fn xattr_bytes(&self, inode: InodeId) -> u64 {
         self.inodes.get(&inode).map_or(0, |record| record.charged_bytes() - record.size())
     }
@@ -62,9 +90,23 @@ impl Namespace {
 }
 
 impl State {
-    /// Call this after a change of an inode's attributes.
+    /// Checks that the quotas admit this many more bytes of attributes or ACLs.
+    pub(super) fn check_xattr_growth(
+        &mut self,
+        inode: InodeId,
+        growth: u64,
+        time: WallTime,
+    ) -> Result<(), Refusal> {
+        if plant!("xattrs-evade-quota", growth > 0, false) {
+            self.check_owners_of_growth(inode, growth, time)?;
+            self.check_growth(inode, growth, time)?;
+        }
+        Ok(())
+    }
+
+    /// Call this after a change of an inode's attributes or ACLs.
     pub(crate) fn charge_xattrs(&mut self, inode: InodeId) {
-        let kib = charged_kib(self.namespace.xattr_lengths(inode));
+        let kib = self.namespace.count_xattr_kib(inode);
         self.change_inode(inode, |record| record.xattr_kib = kib);
     }
 }

@@ -96,6 +96,7 @@ impl State {
                         Amount::named(inode, self.quotas.amount_below(hierarchy!(self), inode))
                     })
                 }
+                (IdKind::Directory, Some(new)) if is_added && !is_moved => new,
                 (IdKind::Directory, _) => Amount::named(inode, Amount::default()),
             };
             if let (Some(crossing), 1..) = (&mut crossing, weight.reserved.shares) {

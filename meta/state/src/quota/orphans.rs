@@ -40,9 +40,10 @@ impl State {
         time: WallTime,
     ) -> Result<(), Refusal> {
         if self.quotas.counts_orphans(directory) {
-            let gains = [(self.quotas.nearest_place(hierarchy!(self), directory), Amount::orphan(0))];
+            let weight = Amount::orphan(file.charged_bytes());
+            let gains = [(self.quotas.nearest_place(hierarchy!(self), directory), weight)];
             self.check_gains(&gains, None, time)?;
-            self.quotas.add_difference(hierarchy!(self), directory, Amount::orphan(0));
+            self.quotas.add_difference(hierarchy!(self), directory, weight);
             file.set_named_in(Some(directory));
         }
         Ok(())

@@ -131,6 +131,14 @@ impl Quotas {
         }
     }
 
+    /// Gives a new directory the total that its parent has counted: see [`Amount::of_new`].
+    pub(crate) fn begin_total(&mut self, id: InodeId, inode: &Inode) {
+        if inode.is_directory() {
+            let inherited = Amount::growth(i128::from(inode.xattr_kib) << 10, 1);
+            add_to!(self.totals, Total, id, inherited);
+        }
+    }
+
     /// Adds a difference to a directory of any group, and to the quotas above it.
     pub(crate) fn add_difference(&mut self, hierarchy: Hierarchy<'_>, directory: InodeId, amount: Amount) {
         // This comes first, because the difference may end a removed directory.

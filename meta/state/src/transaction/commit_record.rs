@@ -169,6 +169,7 @@ impl State {
                 self.on_relinked(inode, links, count);
             }
             Edit::CreateInode { inode, acls } => {
+                self.quotas.begin_total(inode.key, &inode.record);
                 return self.namespace.adopt(&inode, &acls, &[]);
             }
             Edit::RecordName(change) => {

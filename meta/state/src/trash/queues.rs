@@ -131,7 +131,8 @@ pub(super) fn extra_memory(data: &Data, namespace: &Namespace, inode: InodeId) -
     let Some(record) = namespace.inodes().get(&inode) else { return 0 };
     let xattrs =
         namespace.xattrs_of(inode).map(|(key, xattr)| key.name().len() + xattr.0.len() + XATTR_MEMORY);
-    let attributes = xattrs.sum::<usize>() + record.acls.kinds().count() * ACL_MEMORY;
+    let acls = record.acls.kinds().count() * ACL_MEMORY + (usize::from(namespace.acls_kib(inode)) << 10);
+    let attributes = xattrs.sum::<usize>() + acls;
     let target = namespace.targets().get(&inode).map_or(0, |target| target.len());
     // The bytes stand for one extent in each slice.
     let fragments = match record.covered() {

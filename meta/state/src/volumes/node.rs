@@ -129,7 +129,7 @@ impl Volume<'_> {
             }
         }
         self.state.namespace.insert_inode(id, record);
-        if let Attribute::Xattr { .. } = value {
+        if let Attribute::Xattr { .. } | Attribute::Permissions { .. } = value {
             self.state.charge_xattrs(id);
         }
         Ok(())

@@ -8,8 +8,8 @@ use crate::query::space;
 use crate::{STEPS, SliceState, State, StateConfig, StateRecord, check};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{
-    Answer, AttrChange, FileExtent, Limit, LimitUse, Name, Op, Quota, QuotaLimits, Refusal, RenameMode,
-    Totals,
+    AclKind, Answer, AttrChange, FileExtent, Limit, LimitUse, Name, Op, Quota, QuotaLimits, Refusal,
+    RenameMode, Totals, XattrMode,
 };
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::WallTime;
@@ -49,6 +49,30 @@ fn steps(shard: &mut Shard, op: Op) -> usize {
     let before = STEPS.get();
     shard.run_unchecked(0, op);
     STEPS.get() - before
+}
+
+#[test]
+fn large_acls_count_where_they_are_set_and_where_they_are_inherited() {
+    let entry = |tag: u16, id: u32| [&tag.to_le_bytes()[..], &[7, 0], &id.to_le_bytes()].concat();
+    let mut value = [vec![2, 0, 0, 0], entry(1, u32::MAX)].concat();
+    value.extend((0..200).flat_map(|user| entry(2, user)));
+    value.extend([4, 16, 32].into_iter().flat_map(|tag| entry(tag, u32::MAX)));
+    let (mut shard, _) = Shard::with_file();
+    let top = add_directory(&mut shard, InodeId::ROOT, 0);
+    shard.run(0, Op::SetQuota { directory: top, limits: limits(&["bytes=7000"]) }).unwrap();
+    let set = |kind: AclKind| Op::SetXattr {
+        inode: top,
+        name: kind.into(),
+        value: value.clone().into(),
+        mode: XattrMode::Set,
+    };
+    shard.run(0, set(AclKind::Default)).unwrap();
+    shard.run(0, mkdir(top, 1)).unwrap();
+    assert_eq!(shard.state.totals(top).bytes, 3 * 2_048);
+    assert_eq!(shard.run(0, mkdir(top, 2)), Err(Refusal::QuotaExceeded));
+    assert_eq!(shard.run(0, set(AclKind::Access)), Err(Refusal::QuotaExceeded));
+    shard.run(0, Op::Rmdir { parent: top, name: Name::new("1").unwrap() }).unwrap();
+    assert_eq!(shard.state.totals(top).bytes, 2_048);
 }
 
 #[test]
