@@ -80,16 +80,28 @@ impl State {
         sums
     }
 
-    /// Would a write exceed a quota if that counted these [`Self::uncounted_orphans`]?
+    /// Would a change exceed a quota if that counted these [`Self::uncounted_orphans`]?
     pub fn exceeds_quota_with(&self, op: &Op, orphans: &BTreeMap<InodeId, u64>) -> bool {
-        let Some((file, record)) =
-            op.written_file().and_then(|file| Some((file, self.namespace.inodes().get(&file)?)))
-        else {
-            return false;
-        };
+        let Some((file, bytes)) = self.growth_by(op) else { return false };
+        let growth = Resources { bytes: bytes.into(), ..Resources::default() };
+        self.known_ceiling(self.quotas.quota_of_orphan(file).unwrap_or(file)).into_iter().any(|quota| {
+            let held = orphans
+                .get(&quota.directory)
+                .map(|bytes| Resources { bytes: (*bytes).into(), ..Resources::default() });
+            held.is_some_and(|held| quota.plus(held).forbids(growth))
+        })
+    }
+
+    /// The inode whose contents or attributes an operation changes, and how much more it would count.
+    fn growth_by(&self, op: &Op) -> Option<(InodeId, u64)> {
+        if let Op::SetXattr { inode, name, value, mode } = op {
+            return Some((*inode, self.namespace.xattr_growth(*inode, name, value, *mode)));
+        }
+        let file = op.written_file()?;
+        let size = self.namespace.inodes().get(&file)?.size();
         let end = match op {
             Op::Commit { extents, terms, .. } if terms.append => {
-                extents.iter().fold(record.size(), |end, extent| end.saturating_add(extent.length.into()))
+                extents.iter().fold(size, |end, extent| end.saturating_add(extent.length.into()))
             }
             Op::Commit { extents, .. } => extents.iter().map(FileExtent::end).max().unwrap_or(0),
             Op::CopyRange { offset, length, .. } => offset.saturating_add(*length),
@@ -98,13 +110,7 @@ impl State {
             }
             _ => 0,
         };
-        let growth = Resources { bytes: end.saturating_sub(record.size()).into(), ..Resources::default() };
-        self.known_ceiling(self.quotas.quota_of_orphan(file).unwrap_or(file)).into_iter().any(|quota| {
-            let held = orphans
-                .get(&quota.directory)
-                .map(|bytes| Resources { bytes: (*bytes).into(), ..Resources::default() });
-            held.is_some_and(|held| quota.plus(held).forbids(growth))
-        })
+        Some((file, end.saturating_sub(size)))
     }
 
     pub(super) fn check_orphan_size(&mut self, file: InodeId, size: u64) -> Result<(), Refusal> {
