@@ -55,6 +55,10 @@ fn part_name(number: u16) -> Name {
     Name::new(part_text(number)).expect("digits are a name")
 }
 
+fn is_part_name(name: &Name) -> bool {
+    name.as_bytes().len() == part_text(1).len() && name.as_bytes().iter().all(u8::is_ascii_digit)
+}
+
 impl Request {
     pub(crate) async fn create_upload(
         &self,
@@ -304,8 +308,15 @@ impl Request {
 
     /// Empties a part first, so that the trash does not keep its bytes. A file that is still being written keeps them:
     /// its writer would go on behind a hole. So does a file that the upload's owner has only moved there.
+    ///
+    /// A user who may write to another's directory can make it look like an upload. So other names stay.
     async fn remove_part(&self, directory: &Attr, entry: DirEntry) -> Result<(), Error> {
-        if UniqueId::of_temporary(&entry.name).is_none()
+        let is_part = is_part_name(&entry.name);
+        if !is_part && UniqueId::of_temporary(&entry.name).is_none() {
+            return Ok(());
+        }
+        if is_part
+            && directory.mode & 0o022 == 0
             && self.may(Operation::Truncate)
             && let Some(part) = self.find_kind(directory.inode, &entry.name, FileKind::Regular).await?
             && part.links == 1
