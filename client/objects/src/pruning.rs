@@ -3,10 +3,11 @@
 
 use crate::Error;
 use crate::request::{CALLER, Request, outcome};
+use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::try_join3;
 use mooseng_core::history::{Retention, View};
-use mooseng_core::namespace::{Answer, Attr, Name, Query, Refusal};
+use mooseng_core::namespace::{AclKind, Answer, Attr, Name, Query, Refusal};
 
 /// The extended attribute of a directory that exists only for the keys in it. It has the hash of its permissions.
 const IMPLICIT_XATTR: &str = "user.s3.implicit";
@@ -79,13 +80,33 @@ impl Request {
     async fn has_own_attributes(&self, parent: &Attr, directory: &Attr) -> Result<bool, Error> {
         let is_usual = match self.xattr(directory, IMPLICIT_XATTR).await? {
             Ok(Some(mark)) => self.hash_permissions(directory).await?.ok().is_none_or(|hash| hash == mark),
-            Ok(None) => directory.mode == parent.mode || directory.mode & 0o755 == 0o755,
+            Ok(None) => {
+                (directory.mode == parent.mode || directory.mode & 0o755 == 0o755)
+                    && self.has_inherited_acls(parent, directory).await?
+            }
             Err(_) => return Ok(false),
         };
         let names =
             outcome(self.mount().listxattr(&CALLER, directory.inode).boxed().await)?.unwrap_or_default();
         let is_foreign = |name: &[u8]| name.starts_with(b"user.") && name != IMPLICIT_XATTR.as_bytes();
         Ok(!is_usual || names.split(|byte| *byte == 0).any(is_foreign))
+    }
+
+    /// Would a new directory get the same default ACL, and an access ACL of the same length?
+    async fn has_inherited_acls(&self, parent: &Attr, directory: &Attr) -> Result<bool, Error> {
+        let inherited = self.acl(parent, AclKind::Default).await?;
+        let access = self.acl(directory, AclKind::Access).await?;
+        Ok(self.acl(directory, AclKind::Default).await? == inherited
+            && (access.is_empty() || access.len() == inherited.len()))
+    }
+
+    /// Empty if there is none, or if the directory is gone.
+    async fn acl(&self, directory: &Attr, kind: AclKind) -> Result<Bytes, Error> {
+        if !directory.acls.has(kind) {
+            return Ok(Bytes::new());
+        }
+        let found = outcome(self.mount().acl(directory.inode, kind).boxed().await)?;
+        Ok(found.ok().and_then(|(_, acl)| acl).unwrap_or_default())
     }
 
     /// Has it a class, a retention, a quota, an export or snapshots of its own?

@@ -58,7 +58,11 @@ impl Request {
                 ids => ids?,
             };
             for id in ids {
-                let Some(info) = self.upload_info(bucket, &place, id).await? else { continue };
+                let info = match self.upload_info(bucket, &place, id).await {
+                    Ok(None) | Err(Error::AccessDenied) => continue,
+                    Ok(Some(info)) => info,
+                    Err(error) => return Err(error),
+                };
                 let is_later = info.key.as_str() > after_key
                     || (info.key == after_key && after_id.is_some_and(|after| info.id.as_str() > after));
                 if is_later && info.key.starts_with(prefix) {
