@@ -51,7 +51,3 @@ pub(super) fn decode(details: Details, rest: Status) -> Option<Status> {
         ..rest
     })
 }
-
-pub(super) fn decode_class(value: &[u8]) -> Option<FileClass> {
-    str::from_utf8(value).ok()?.parse().ok()
-}

@@ -5,6 +5,7 @@ use super::contents::{FileIo, IoRoute};
 use super::convert::{
     FlagsArgument, apply_umask, file_kind, file_type, new_time, open_mode, rename_mode, reserve, seek,
 };
+use super::details::CLASS_XATTR;
 use super::errno::errno;
 use super::locks::{END, LockRequest};
 use super::privilege::Checked;
@@ -258,6 +259,9 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let _span = self.trace("setxattr", ino);
+        if name == CLASS_XATTR {
+            return self.set_class(request, ino, value, reply);
+        }
         let op = self.mount.inode(ino).and_then(|inode| xattr_change(inode, name, value, flags));
         self.change_xattr(request, op, reply);
     }

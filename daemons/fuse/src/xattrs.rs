@@ -4,7 +4,7 @@
 use super::adapter::{Adapter, MountRef, reply_empty, reply_xattr};
 use super::cache_control::CACHE_XATTR_PREFIX;
 use super::convert::xattr_mode;
-use super::details::{self, CLASS_XATTR, DETAILS_XATTR, PURGE_XATTR, SPACE_XATTR};
+use super::details::{self, DETAILS_XATTR, PURGE_XATTR, SPACE_XATTR};
 use super::privilege::Checked;
 use super::process::{Capability, Process};
 use super::sync::SYNC_XATTR;
@@ -33,9 +33,6 @@ pub(super) fn xattr_change(
     flags: XattrFlags,
 ) -> Result<Op, FsError> {
     let mode = xattr_mode(flags).ok_or(Refusal::Invalid)?;
-    if name == CLASS_XATTR {
-        return Ok(Op::SetClass { inode, class: details::decode_class(value).ok_or(Refusal::Invalid)? });
-    }
     Ok(Op::SetXattr { inode, name: xattr_name(name)?, value: Bytes::copy_from_slice(value), mode })
 }
 
@@ -119,6 +116,27 @@ impl Adapter {
         self.serve(request, work, move |result| reply_xattr(reply, size, result));
     }
 
+    /// The value is a redundancy, the name of a class, or its number.
+    pub(super) fn set_class(&self, request: &Request, number: INodeNo, value: &[u8], reply: ReplyEmpty) {
+        let process = Process::of(request);
+        let work = move |mount: MountRef, caller: Caller, text: String| async move {
+            let inode = mount.inode(number)?;
+            let class = match text.parse() {
+                Ok(class) => class,
+                Err(_) => mount.classes().await?.parse(&text).map_err(|_| Refusal::Invalid)?,
+            };
+            // The root of a container is a tenant.
+            if caller.is_root() && !process.has(Capability::SysAdmin) {
+                return Err(Refusal::NotPermitted.into());
+            }
+            mount.check_keeps_key(inode, class).await?;
+            mount.change(&caller, &Op::SetClass { inode, class }).await.map(drop)
+        };
+        // The kernel checks no permission for `system.` attributes, so a refusal proves no privilege.
+        let text = String::from_utf8_lossy(value).into_owned();
+        self.serve_with(request, Ok(text), work, |result| reply_empty(reply, result));
+    }
+
     pub(super) fn change_xattr(&self, request: &Request, op: Result<Op, FsError>, reply: ReplyEmpty) {
         let process = Process::of(request);
         let work = move |mount: MountRef, caller, op: Op| async move {
@@ -130,22 +148,11 @@ impl Adapter {
                     result => result.map(drop),
                 };
             }
-            if let Op::SetClass { inode, class } = op {
-                // The root of a container is a tenant.
-                if caller.is_root() && !process.has(Capability::SysAdmin) {
-                    return Err(Refusal::NotPermitted.into());
-                }
-                mount.check_keeps_key(inode, class).await?;
-            }
             // As with chmod, the caller's groups decide whether an access ACL clears the set-gid bit.
             let caller =
                 if op.acl_kind() == Some(AclKind::Access) { process.add_groups(caller) } else { caller };
             mount.change(&caller, &op).await.map(drop)
         };
-        if let Ok(Op::SetClass { .. }) = op {
-            // The kernel checks no permission for `system.` attributes, so a refusal proves no privilege.
-            return self.serve_with(request, op, work, |result| reply_empty(reply, result));
-        }
         self.serve_change(request, op, work, |result| reply_empty(reply, result));
     }
 }
