@@ -265,8 +265,10 @@ impl OpenFileSet {
     /// Fetches the class of a file, and uses it for the next writes.
     pub(crate) async fn refresh_class(&self, inode: InodeId) -> Option<FileClass> {
         let class = self.mount.fetch_class(inode).await?;
-        let file = self.table().find(inode);
-        file.inspect(|file| file.set_class(class));
+        let file = self.open.lock().find(inode);
+        if let Some(file) = file {
+            file.set_class(class);
+        }
         Some(class)
     }
 

@@ -135,10 +135,7 @@ fn dispatch(
         CommandKind::AllotReplica { server, nonce } => return Ok(allot_replica(state, *server, *nonce)),
         CommandKind::Collect { orphans } => unlink::collect(state, orphans),
         CommandKind::PurgeTrash { items, reason } => trash::purge(state, time, items, *reason),
-        CommandKind::DeleteCut { first } => {
-            first.iter().for_each(|inode| state.data.delete_hidden_of(&state.backups, *inode));
-            state.data.delete_hidden(&state.backups);
-        }
+        CommandKind::DeleteCut { first } => maintenance::delete_cut(&mut state.data, &state.backups, *first),
         CommandKind::RegisterServer { server, process, kind, address, rack } => {
             maintenance::register(state, *server, *process, *kind, address, rack)?;
         }
@@ -153,10 +150,7 @@ fn dispatch(
         CommandKind::Classes(step) => state.apply_classes(step)?,
         CommandKind::Rebalance(change) => state.disks.apply_rebalance(&state.scalars, *change)?,
         CommandKind::ForgetSlices { slices } => maintenance::forget(state, slices),
-        CommandKind::AbandonSlices { slices } => {
-            slices.iter().for_each(|slice| state.data.take_pending(*slice));
-            Reply::Done
-        }
+        CommandKind::AbandonSlices { slices } => maintenance::abandon(&mut state.data, slices),
         CommandKind::MovePart { slice, index, source, target } => {
             maintenance::move_part(state, *slice, *index, *source, *target)?;
         }

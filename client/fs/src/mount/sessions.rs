@@ -25,6 +25,7 @@ use mooseng_core::export::{Export, Squash};
 use mooseng_core::id::{GroupId, InodeId, SessionId, VolumeId};
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Outcome, Query, Refusal, RequestFate};
 use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::time::Instant;
 use mooseng_core::{limit, plant};
 use mooseng_net::disks::DiskLists;
 use mooseng_net::proto::cluster::ChunkServersReply;

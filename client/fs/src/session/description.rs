@@ -59,7 +59,7 @@ impl Session {
         let mut client = self.shared.description().unwrap_or_default();
         client.set_refused_for(limit);
         client.refused_uid = uid.map(|uid| self.export().map_or(uid, |export| export.rule.squash_uid(uid)));
-        self.shared.send_description(Some(client)).await
+        self.shared.keep_alive(GroupId::ROOT, Some(client)).await.map(drop)
     }
 }
 

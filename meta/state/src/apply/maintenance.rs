@@ -1,7 +1,7 @@
 //! Commands from the leader's maintenance tasks: chunk server registration, garbage collection and repair.
 
-use crate::{ChunkServerRecord, LOCATION_BYTES_MAX, State};
-use mooseng_core::id::{ServerId, SliceId};
+use crate::{Backups, ChunkServerRecord, Data, LOCATION_BYTES_MAX, State};
+use mooseng_core::id::{InodeId, ServerId, SliceId};
 use mooseng_core::identity::Principal;
 use mooseng_core::label::DiskKind;
 use mooseng_core::level::Level;
@@ -45,6 +45,19 @@ pub(super) fn register(
     let record = ChunkServerRecord { process, kind, labels, address: address.into(), rack: rack.into() };
     state.disks.register(server, record);
     Ok(())
+}
+
+/// Deletes hidden extents, those of the file `first` before all others.
+pub(super) fn delete_cut(data: &mut Data, backups: &Backups, first: Option<InodeId>) {
+    if let Some(file) = first {
+        data.delete_hidden_of(backups, file);
+    }
+    data.delete_hidden(backups);
+}
+
+/// Takes slices from their sessions. Ignores those that are no longer pending.
+pub(super) fn abandon(data: &mut Data, slices: &[SliceId]) {
+    slices.iter().for_each(|slice| data.take_pending(*slice));
 }
 
 /// Drops garbage slices whose parts were deleted wherever possible. Ignores all other slices.

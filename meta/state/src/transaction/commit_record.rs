@@ -180,17 +180,11 @@ impl State {
             }
             Edit::GrantLoans { item, serial } => self.data.grant_loans(&self.backups, &item, serial),
             Edit::Trash { inode, directory, expiry } => {
+                let time = ctime(WallTime(0));
                 if !self.layout.owns(directory) {
-                    self.scalars.clock.witness(ctime(WallTime(0)));
+                    self.scalars.clock.witness(time);
                 }
-                self.trash.trash_inode(
-                    &self.data,
-                    &self.namespace,
-                    inode,
-                    directory,
-                    expiry,
-                    ctime(WallTime(0)),
-                );
+                self.trash.trash_inode(&self.data, &self.namespace, inode, directory, expiry, time);
             }
             Edit::CountOrphan { inode, directory } => {
                 return self
