@@ -4,8 +4,9 @@
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{DirEntry, FileKind, Name};
 use mooseng_core::{limit, plant};
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::collections::btree_map::Entry;
 
 /// Memory per entry in each of the maps, excluding the name.
 const ENTRY_BYTES: usize = 120;
@@ -38,12 +39,13 @@ pub(super) struct CachedDir {
     names: BTreeMap<Name, NameState>,
     /// The kinds of the entries whose inodes are in other groups.
     elsewhere: BTreeMap<InodeId, FileKind>,
-    /// Any name missing from `names` does not exist.
+    /// Any name missing from `names` and `listing` does not exist.
     names_complete: bool,
-    /// By cookie, without a gap up to `listed_to`.
-    listing: BTreeMap<u64, (Name, InodeId, FileKind)>,
-    listed_to: u64,
-    /// The listing ends at `listed_to`.
+    /// By cookie, from the start and without a gap. For a name that is in both, `names` decides.
+    listing: Vec<DirEntry>,
+    /// The names of the listing. The first lookup builds this, so a program that only lists does not pay for it.
+    listed_names: OnceCell<BTreeMap<Name, InodeId>>,
+    /// Nothing follows the listing.
     listing_complete: bool,
     /// The cookie up to which attributes were prefetched, and the misses since then.
     prefetched_to: u64,
@@ -77,21 +79,28 @@ impl CachedDir {
     }
 
     pub(super) fn find(&self, name: &Name) -> NameState {
+        let listed = || self.listed_names.get_or_init(|| self.listing.iter().map(name_of).collect());
         match self.names.get(name) {
             Some(state) => *state,
+            None if let Some(child) = listed().get(name) => NameState::Present(*child),
             None if self.names_complete => NameState::Absent,
             None => NameState::Unknown,
         }
     }
 
     pub(super) fn is_known_empty(&self) -> bool {
-        self.names_complete && self.names.values().all(|state| *state == NameState::Absent)
+        self.names_complete
+            && self.listing.is_empty()
+            && self.names.values().all(|state| *state == NameState::Absent)
     }
 
     pub(super) fn children(&self) -> impl Iterator<Item = InodeId> {
-        self.names
-            .values()
-            .filter_map(|state| if let NameState::Present(child) = state { Some(*child) } else { None })
+        let listed = self.listing.iter().filter(|entry| !self.names.contains_key(&entry.name));
+        let found = self.names.values().filter_map(|state| match state {
+            NameState::Present(child) => Some(*child),
+            NameState::Absent | NameState::Unknown => None,
+        });
+        listed.map(|entry| entry.inode).chain(found)
     }
 
     /// The entry with which `rm -r` begins. The order is that of hashes, so other programs rarely do.
@@ -99,7 +108,7 @@ impl CachedDir {
         if self.listing.len() < limit!(ORDERED_ENTRIES_MIN, 1) {
             return None;
         }
-        self.listing.values().next().map(|(name, inode, _)| (name, *inode))
+        self.listing.first().map(|entry| (&entry.name, entry.inode))
     }
 
     pub(super) fn has_changed_first(&self) -> bool {
@@ -153,6 +162,7 @@ impl CachedDir {
     /// Invalidates a name that is about to change, and the whole listing.
     pub(super) fn invalidate(&mut self, name: &Name) {
         self.has_changed_first = self.first_listed().is_some_and(|(first, _)| first == name);
+        self.drop_listing();
         if plant!(
             "complete-directory-misses-rename-target",
             self.names_complete || self.names.contains_key(name),
@@ -160,21 +170,32 @@ impl CachedDir {
         ) {
             self.set(name, NameState::Unknown);
         }
-        self.bytes -= self.listing.len() * ENTRY_BYTES;
-        self.listing.clear();
-        (self.listed_to, self.listing_complete) = (0, false);
+    }
+
+    /// Keeps only the names of the listing.
+    fn drop_listing(&mut self) {
+        for entry in std::mem::take(&mut self.listing) {
+            self.bytes -= listed_bytes(&entry);
+            if let Entry::Vacant(free) = self.names.entry(entry.name) {
+                self.bytes += ENTRY_BYTES + free.key().as_bytes().len();
+                free.insert(NameState::Present(entry.inode));
+            }
+        }
+        self.listed_names.take();
+        self.listing_complete = false;
     }
 
     fn set(&mut self, name: &Name, state: NameState) {
         let bytes = ENTRY_BYTES + name.as_bytes().len();
-        if let NameState::Present(old) = self.find(name)
+        if !self.elsewhere.is_empty()
+            && let NameState::Present(old) = self.find(name)
             && state != NameState::Present(old)
             && self.elsewhere.remove(&old).is_some()
         {
             self.bytes -= ENTRY_BYTES;
         }
         // Otherwise a directory would grow with every temporary name.
-        if self.names_complete && state == NameState::Absent {
+        if self.names_complete && state == NameState::Absent && self.listing.is_empty() {
             self.bytes -= self.names.remove(name).map_or(0, |_| bytes);
         } else if self.names.insert(name.clone(), state).is_none() {
             self.bytes += bytes;
@@ -183,24 +204,27 @@ impl CachedDir {
 
     /// Caches the page of the listing that follows `cookie`.
     pub(super) fn insert_page(&mut self, cookie: u64, entries: &[DirEntry], end: bool) {
-        for entry in entries {
-            self.insert(&entry.name, Some(entry.inode));
-        }
         if cookie == 0 && self.listing.is_empty() {
             self.prefetched_to = 0;
             self.is_prefetched = false;
             self.was_listed = true;
         }
         // A page after a gap is fetched again once the gap is filled.
-        if plant!("listing-cached-across-a-gap", cookie > self.listed_to, false) || self.listing_complete {
+        let listed_to = self.listing.last().map_or(0, |last| last.cookie);
+        let has_gap = plant!("listing-cached-across-a-gap", cookie > listed_to, false);
+        for entry in entries {
+            if has_gap || self.names.contains_key(&entry.name) {
+                self.insert(&entry.name, Some(entry.inode));
+            }
+        }
+        if has_gap || self.listing_complete {
             return;
         }
-        for entry in entries {
-            let line = (entry.name.clone(), entry.inode, entry.kind);
-            if self.listing.insert(entry.cookie, line).is_none() {
-                self.bytes += ENTRY_BYTES;
-            }
-            self.listed_to = self.listed_to.max(entry.cookie);
+        let new = &entries[entries.partition_point(|entry| entry.cookie <= listed_to)..];
+        self.bytes += new.iter().map(listed_bytes).sum::<usize>();
+        self.listing.extend_from_slice(new);
+        if let Some(names) = self.listed_names.get_mut() {
+            names.extend(new.iter().map(name_of));
         }
         self.listing_complete = end;
         self.names_complete |= end;
@@ -266,25 +290,43 @@ impl CachedDir {
     /// Returns up to `limit` entries after `cookie`, and whether the listing ends there. `None` on a cache
     /// miss.
     pub(super) fn page(&self, cookie: u64, limit: usize) -> Option<(Vec<DirEntry>, bool)> {
-        let mut rest = self.listing.range((Bound::Excluded(cookie), Bound::Unbounded));
-        let entries: Vec<DirEntry> = rest
-            .by_ref()
-            .take(limit)
-            .map(|(cookie, (name, inode, kind))| DirEntry {
-                cookie: *cookie,
-                name: name.clone(),
-                inode: *inode,
-                kind: *kind,
-            })
-            .collect();
-        let end = self.listing_complete && rest.next().is_none();
+        let rest = &self.listing[self.listing.partition_point(|entry| entry.cookie <= cookie)..];
+        let entries = Vec::from_iter(rest.iter().take(limit).cloned());
+        let end = self.listing_complete && rest.len() <= limit;
         (end || !entries.is_empty()).then_some((entries, end))
     }
+}
+
+fn name_of(entry: &DirEntry) -> (Name, InodeId) {
+    (entry.name.clone(), entry.inode)
+}
+
+/// The memory of an entry in the listing and in its index.
+fn listed_bytes(entry: &DirEntry) -> usize {
+    2 * ENTRY_BYTES + entry.name.as_bytes().len()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_listing_is_indexed_at_its_first_lookup_and_its_names_outlast_a_change() {
+        let name = |number: u64| Name::new(number.to_string()).unwrap();
+        let entry =
+            |cookie| DirEntry { cookie, name: name(cookie), inode: InodeId::ROOT, kind: FileKind::Directory };
+        let present = NameState::Present(InodeId::ROOT);
+        let mut directory = CachedDir::default();
+        directory.insert_page(0, &[1, 2].map(entry), false);
+        assert!(directory.listed_names.get().is_none());
+        assert_eq!([2, 3].map(|number| directory.find(&name(number))), [present, NameState::Unknown]);
+        directory.insert_page(1, &[2, 3].map(entry), true);
+        assert_eq!(directory.page(0, 9), Some(([1, 2, 3].map(entry).to_vec(), true)));
+        directory.invalidate(&name(1));
+        let found = [1, 3, 4].map(|number| directory.find(&name(number)));
+        assert_eq!(found, [NameState::Unknown, present, NameState::Absent]);
+        assert_eq!((directory.page(0, 9), directory.bytes()), (None, 3 * (ENTRY_BYTES + 1)));
+    }
 
     #[test]
     fn a_removed_entry_of_another_group_takes_no_memory() {
