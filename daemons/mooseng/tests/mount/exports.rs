@@ -311,6 +311,28 @@ fn a_hostile_client_reaches_nothing_outside(mounted: &Mounted, laptop: &Laptop) 
     });
 }
 
+/// Commits one slice with a false length, and one without parts. Returns the refusals.
+async fn commit_false_parts(env: &RealEnv, session: &Session, parent: InodeId) -> Vec<Refusal> {
+    let run = async |op| session.mutate(&op).await.expect("a reply").outcome;
+    let store = SliceStore::new(env, SliceStoreConfig::default(), session.clone());
+    let lookup = |name| Query::Lookup { parent, name: Name::new(name).expect("a name") };
+    let mut refusals = Vec::new();
+    for name in ["absent", "short"] {
+        let found = session.query(&lookup(name)).await.expect("a reply").outcome;
+        let Ok(Answer::Attr(Attr { inode, class, .. })) = found else { panic!("{found:?}") };
+        let Ok(Answer::Slices { first, .. }) = run(Op::GrantSlices { inode, count: 2 }).await else {
+            panic!()
+        };
+        let stored = store.write_slice(first, class, vec![7; 100].into()).await.expect("stored");
+        let slice = if name == "short" { first } else { first.plus(1).expect("granted") };
+        let slices = vec![SliceInfo { slice, length: 200, plain_length: 200, ..stored }];
+        let extents = vec![FileExtent { offset: 0, length: 200, slice, slice_offset: 0 }];
+        let commit = Op::Commit { inode, slices, extents, mtime: WallTime(1), terms: CommitTerms::default() };
+        refusals.extend(run(commit).await.err());
+    }
+    refusals
+}
+
 #[test]
 fn status_names_a_file_with_false_parts() {
     let Some(mounted) = Mounted::start("status_names_a_file_with_false_parts") else { return };
@@ -318,23 +340,9 @@ fn status_names_a_file_with_false_parts() {
     let laptop = Laptop::start(&mounted, "laptop /box rw squash=none");
     let parent = inode_of(&mounted, "box");
     support::runtime().block_on(async {
-        let (_, env, session) = sessions(&mounted, &laptop).await;
-        let run = async |op| session.mutate(&op).await.expect("a reply").outcome.expect("it is permitted");
-        let store = SliceStore::new(&env, SliceStoreConfig::default(), session.clone());
-        let lookup = |name| Query::Lookup { parent, name: Name::new(name).expect("a name") };
-        for name in ["absent", "short"] {
-            let found = session.query(&lookup(name)).await.expect("a reply").outcome;
-            let Ok(Answer::Attr(Attr { inode, class, .. })) = found else { panic!("{found:?}") };
-            let Answer::Slices { first, .. } = run(Op::GrantSlices { inode, count: 2 }).await else {
-                panic!()
-            };
-            let stored = store.write_slice(first, class, vec![7; 100].into()).await.expect("stored");
-            let slice = if name == "short" { first } else { first.plus(1).expect("granted") };
-            let slices = vec![SliceInfo { slice, length: 200, plain_length: 200, ..stored }];
-            let extents = vec![FileExtent { offset: 0, length: 200, slice, slice_offset: 0 }];
-            run(Op::Commit { inode, slices, extents, mtime: WallTime(1), terms: CommitTerms::default() })
-                .await;
-        }
+        let (operator, env, tenant) = sessions(&mounted, &laptop).await;
+        assert_eq!(commit_false_parts(&env, &tenant, parent).await, [Refusal::NotStored; 2]);
+        assert_eq!(commit_false_parts(&mounted.cluster.env("operator.pem"), &operator, parent).await, []);
     });
     let listed = || mounted.cluster.run_ok(&["file", "find", "--incomplete"]);
     wait_until("the leader finds both files", || listed().lines().count() == 2);
