@@ -204,6 +204,7 @@ impl Model {
         let is_valid = old.slot() == new.slice.slot() && !new.parts.is_empty() && is_valid_slice(new);
         let mut reasons = Vec::from_iter(self.not_pending(session, [new.slice].into_iter()));
         reasons.extend((!is_valid).then_some(Refusal::Invalid));
+        reasons.extend(too_few_parts(std::slice::from_ref(new)));
         reasons.extend(new.parts.contains(&None).then_some(Refusal::NoSpace));
         reasons
     }
