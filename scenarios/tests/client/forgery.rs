@@ -135,7 +135,7 @@ impl Client {
                 sums: encode_checksums(&leaves(part, offset as u64 / 4_096, &piece)).into(),
                 seal: offset == 0,
                 length: bytes.len() as u32,
-                capability: self.session.known(to_write(part.slice, server)).unwrap(),
+                capability: self.session.known(to_write(part.slice, server)).unwrap_or_default(),
                 cross_checksum: sum.map(CrossChecksum::encode).unwrap_or_default(),
                 source: None,
             };
@@ -188,8 +188,11 @@ impl Client {
         let attr = self.create(format!("{attack:?} {layout:?}")).await;
         let inode = attr.inode;
         let slice = <dyn FileService>::grant(&self.session, inode, 1).await.unwrap()[0];
-        for server in 1..=SERVERS {
-            self.session.fetch(to_write(slice, server)).await.unwrap().unwrap();
+        // An operator needs no capability.
+        if !std::ptr::eq(self, operator) {
+            for server in 1..=SERVERS {
+                self.session.fetch(to_write(slice, server)).await.unwrap().unwrap();
+            }
         }
         let committed = self.upload(attack, slice, layout).await;
         let slices = vec![committed.clone()];
@@ -373,9 +376,11 @@ fn committed_attacks() -> BTreeSet<Attack> {
         let tenant = Client::with_export(&env).await;
         let mut committed = BTreeSet::new();
         for (class, length) in LAYOUTS {
-            for attack in ATTACKS {
-                let forgery =
-                    tenant.forge(&operator, attack, Layout::new(class.parse().unwrap(), length)).await;
+            let layout = Layout::new(class.parse().unwrap(), length);
+            // To call copies copies is no forgery.
+            let is_coded = layout.class().data() > 1;
+            for attack in ATTACKS.into_iter().filter(|attack| is_coded || *attack != Attack::WrongClass) {
+                let forgery = tenant.forge(&operator, attack, layout).await;
                 committed.extend(forgery.map(|forgery| forgery.attack));
             }
         }
