@@ -29,7 +29,12 @@ impl SharedFile {
         runs.windows(2).all(|pair| pair[0].end() == pair[1].offset)
             && self.mount.service.may_append_locally(self.inode)
             && self.with(|state| !state.is_write_through(number))
-            && (self.may_queue_inline(number, runs) || self.may_queue_upload())
+            && (self.may_queue_inline(number, runs) || self.may_queue_upload() && !self.is_log_record(number))
+    }
+
+    /// Its `fsync` would wait for the upload and then for the batch. An inline commit takes one step.
+    fn is_log_record(&self, number: u64) -> bool {
+        self.with(|state| state.was_synced) && self.may_be_inline(number, self.class())
     }
 
     fn may_queue_inline(&self, number: u64, runs: &[Run]) -> bool {

@@ -504,6 +504,11 @@ impl OpenFile {
         self.losses.check_close(cursor)
     }
 
+    /// Records that a program's fsync(2) has ended, as opposed to its close(2).
+    pub fn note_fsync(&self) {
+        self.file.with(|state| state.was_synced = true);
+    }
+
     /// Starts the commit for an expected fsync. Does nothing during another commit, so that writes can group.
     pub fn commit_early(&self) {
         if self.file.with(|state| state.uploads()) == 0 {

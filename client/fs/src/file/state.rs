@@ -139,6 +139,8 @@ pub(super) struct FileState {
     change_next: u64,
     /// A caller waits for all changes with lower numbers.
     awaited: u64,
+    /// A program has called `fsync`, so it will probably do that again.
+    pub(super) was_synced: bool,
     committed: CommittedSize,
     /// The file version on which the uncommitted writes under a delegation are based.
     base_version: u64,

@@ -388,6 +388,7 @@ impl Mount {
             self.sessions.sync_queue(file.open.inode()).await,
             Ok::<(), crate::ClientError>(())
         );
+        file.open.note_fsync();
         self.check_flush(&file, file.open.report_loss().and(synced))?;
         Ok(committed?)
     }

@@ -81,7 +81,33 @@ pub(super) async fn sample_all(mut meter: Meter) -> Result<Samples, FsError> {
         meter.count("rewrite a file 25 times and sync, write-behind", rewritten).await?;
     }
     Box::pin(super::sharing::sample(&mut meter)).await?;
+    for (verb, append) in [("write", false), ("append", true)] {
+        Box::pin(log(&mut meter, &writer, top, verb, WriteMode { append, ..WriteMode::default() })).await?;
+    }
     Ok(meter.samples)
+}
+
+/// The file is too long to travel in a batch.
+async fn log(
+    meter: &mut Meter,
+    writer: &Mount,
+    parent: InodeId,
+    verb: &str,
+    mode: WriteMode,
+) -> Result<(), FsError> {
+    let (_, handle) = writer.create(&Caller::ROOT, NewFile::plain(parent, name(verb)), writing()).await?;
+    writer.write(handle, 0, &vec![7; 100_000], mode).await?;
+    writer.fsync(handle).await?;
+    for offset in (100_000..).step_by(4_096).take(SAMPLES as usize) {
+        let record = async {
+            writer.write(handle, offset, &[7; 4_096], mode).await?;
+            writer.fsync(handle).await
+        };
+        meter
+            .count(&format!("{verb} and fsync 4 KiB at the end of a new file, write-behind"), record)
+            .await?;
+    }
+    writer.release(handle).await
 }
 
 async fn make_tree(writer: &Mount, mut parent: InodeId, number: u32) -> Result<(), FsError> {
