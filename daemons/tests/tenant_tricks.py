@@ -116,7 +116,7 @@ def acls_evade_quota():
 
 
 def acls_in_trash_evict_neighbour():
-    """The trash gives way from the user whose removed directories take the memory, and not from a small neighbour."""
+    """The trash may take 1.6 MiB. That is 200 directories with large ACLs, and a neighbour with less than half keeps all."""
     with TenantCluster(metadata_budget="16MiB", groups=1) as cluster:
         directory(cluster.top / "anna", ANNA)
         directory(cluster.top / "bob", BOB)
@@ -132,14 +132,15 @@ def acls_in_trash_evict_neighbour():
             subprocess.run(["sync", home])
 
         kept = lambda name: len(os.listdir(cluster.top / name / ".mooseng/trash"))
-        come_and_go(BOB, bob, 3500, lambda path: path.touch(), os.unlink)
+        come_and_go(BOB, bob, 1500, lambda path: path.touch(), os.unlink)
         before = kept("bob")
         with user(ANNA):
             os.setxattr(anna, "system.posix_acl_default", acl(5, range(5000, 5507)))
         for _ in range(4):
             come_and_go(ANNA, anna, 450, os.mkdir, os.rmdir)
         wait_for(lambda: kept("bob") < before, 8, 2)
-        return kept("bob") == before, f"Bob's trash has {kept('bob')} of {before} files, and Anna's {kept('anna')} of 1800; {cluster.status()[:160]}"
+        seen = f"Bob's trash has {kept('bob')} of {before} files, and Anna's {kept('anna')} directories"
+        return kept("bob") == before and kept("anna") <= 200, seen
 
 
 def unnamed_xattrs_evade_quota_in_volume():
