@@ -55,7 +55,7 @@ impl FileStateMachine {
         if requester.is_undecided() {
             return Some(Err(Denied::Overloaded));
         }
-        gate.check_new_slices(op, &self.known_groups.classes());
+        gate.check_new_slices(op);
         if op.inodes()[0] != Some(unused_inode(op)) {
             requester.set_note(checked.err().and_then(|_| gate.note_of_change(session, caller, op)));
         }

@@ -5,7 +5,7 @@
 //! refuses that. An honest mount meets this only if the class of an open file has changed.
 
 use super::Gate;
-use mooseng_core::class::{Classes, FileClass};
+use mooseng_core::class::FileClass;
 use mooseng_core::delegation::LocalAction;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{NewSlice, Op};
@@ -13,7 +13,7 @@ use mooseng_core::{plant, probe};
 
 impl Gate<'_> {
     /// Removes the parts of each new slice that fails a check.
-    pub(super) fn check_new_slices(&self, op: &mut Op, classes: &Classes) {
+    pub(super) fn check_new_slices(&self, op: &mut Op) {
         if self.export.is_none() {
             return;
         }
@@ -21,7 +21,7 @@ impl Gate<'_> {
             for info in slices.iter_mut().filter(|info| !info.is_inline()) {
                 let has_receipts = plant!("commit-needs-no-receipts", self.has_receipts(info), true);
                 let has_class = self.may_have_class(inode, directories, info.format.class)
-                    && has_redundancy_of_class(info, classes);
+                    && has_redundancy_of_class(info);
                 if !has_receipts || !plant!("commit-chooses-any-class", has_class, true) {
                     probe!("an export commits a slice that is not stored as it must be");
                     info.parts.fill(None);
@@ -56,8 +56,7 @@ impl Gate<'_> {
     }
 }
 
-/// A new leader may not have the definitions yet. A rewrite corrects what it lets pass.
-fn has_redundancy_of_class(info: &NewSlice, classes: &Classes) -> bool {
-    let target = classes.target(info.format.class, 0, false);
-    target.is_none_or(|target| info.class == target.format.redundancy.for_length(info.length))
+/// An honest mount may still follow an earlier definition of a named class. A rewrite corrects such slices.
+fn has_redundancy_of_class(info: &NewSlice) -> bool {
+    info.format.class.plain().is_none_or(|class| info.class == class.for_length(info.length))
 }
