@@ -1,4 +1,4 @@
-//! An export commits only slices that chunk servers have stored, with the redundancy that the operator has chosen.
+//! An export commits only slices that chunk servers have stored, and only in the class of their file.
 //!
 //! Otherwise a hostile client could commit data that lack parts for ever, and so hold up drains and upgrades. The gate
 //! does not refuse such a change, because an earlier attempt may be in the log. It removes the slice's parts, and `apply`
