@@ -111,7 +111,8 @@ fn a_mount_that_hangs_is_named(mounted: &Mounted) {
             let _writer = start(&other.point.path().join(&name), script);
             let holders = || {
                 let output = mounted.cluster.run(&["file", "holders", &file, "--json"]);
-                serde_json::from_slice(&output.stdout).unwrap_or(json!({ "holdings": [] }))
+                let list = serde_json::from_slice(&output.stdout).ok().filter(|_| output.status.success());
+                list.unwrap_or(json!({ "holdings": [] }))
             };
             wait_for("the file is open", holders, |list| has(list, point, "open for writing", &file));
             let (state, path) = match option {
