@@ -143,6 +143,37 @@ def acls_in_trash_evict_neighbour():
         return kept("bob") == before and kept("anna") <= 200, seen
 
 
+def trash_of_many_users_evicts_neighbour():
+    """An export spreads its trash over 30 users, in directories of other groups. A neighbour with less keeps all."""
+    with TenantCluster(metadata_budget="16MiB", groups=2, remote_directories=100) as cluster:
+        directory(cluster.top / "anna", mode=0o777)
+        directory(cluster.top / "bob", BOB)
+        cluster.set_quota("/anna", "4MiB", 100)
+        anna, bob = cluster.mount("/anna"), cluster.mount("/bob")
+        with user(BOB):
+            for number in range(600):
+                (bob / str(number)).touch()
+        homes = {uid: directory(anna / str(uid), uid) for uid in range(2000, 2030)}
+        for uid, home in homes.items():
+            with user(uid):
+                write(home / "file", b"")
+                for name in "user.a", "user.b":
+                    os.setxattr(home / "file", name, bytes(60_000))
+        # The allowances end, so no group knows the quota over its directories.
+        time.sleep(20)
+        with user(BOB):
+            for number in range(600):
+                os.unlink(bob / str(number))
+        subprocess.run(["sync", bob])
+        for uid, home in homes.items():
+            with user(uid):
+                os.unlink(home / "file")
+        kept = lambda name: len(os.listdir(cluster.top / name / ".mooseng/trash"))
+        kept_by_anna = lambda: sum(kept(f"anna/{uid}") for uid in homes)
+        wait_for(lambda: kept("bob") < 600, 10, 1)
+        return kept("bob") == 600 and kept_by_anna() < 30, f"Bob's trash has {kept('bob')} of 600 files, and Anna's {kept_by_anna()} of 30"
+
+
 def unnamed_xattrs_evade_quota_in_volume():
     """In a volume, too, the attributes of files without a name stay within the quota."""
     with TenantCluster() as cluster:
@@ -218,6 +249,7 @@ CASES = [
     directory_carries_files_past_key,
     acls_evade_quota,
     acls_in_trash_evict_neighbour,
+    trash_of_many_users_evicts_neighbour,
     unnamed_xattrs_evade_quota_in_volume,
     s3_forged_upload_destroys_files,
     s3_directory_breaks_upload_listing,

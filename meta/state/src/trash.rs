@@ -21,7 +21,7 @@ mod tests;
 pub use purge::{EarlyPurge, PURGE_ITEMS_MAX, PurgeReason};
 pub(crate) use purge::{purge, purge_in};
 pub use query::{query, query_since};
-pub use queues::{TrashItem, TrashKey, TrashQueue, TrashTotal};
+pub use queues::{TrashItem, TrashKey, TrashOwner, TrashQueue, TrashTotal};
 pub use records::RemovedName;
 pub(crate) use records::TrashedInode;
 pub(crate) use removal::RemovedEntry;
@@ -49,7 +49,7 @@ subject! {
             252 => trash_queues: BySlot<Tree<(TrashQueue, TrashItem), ()>>,
             253 => trash_heads: BySlot<Tree<(WallTime, TrashQueue), ()>>,
             /// The trash of each owner, and of all.
-            254 => trash_totals: SlotSums<Option<u32>, TrashTotal>,
+            254 => trash_totals: SlotSums<Option<TrashOwner>, TrashTotal>,
         }
         tables {
             early_purge: SmallTable<EarlyPurge>,

@@ -1,9 +1,10 @@
 //! Decides how much trash the chunk servers have space for. The root group's leader does that for all groups, because a
 //! group may have only the trash of a user who has little.
 //!
-//! The result is one limit for each owner in each group. Purged space returns only after a delay, so the limit falls
+//! The result is one limit for each holder in each group. Purged space returns only after a delay, so the limit falls
 //! once per delay. Each fall is twice as large as the last: a file that shares its data frees nothing.
 
+use super::holders;
 use crate::registry::ServerSpace;
 use mooseng_core::id::GroupId;
 use mooseng_core::placement::FREE_BYTES_MIN;
@@ -25,7 +26,7 @@ const DELETION_REPORTED_WITHIN: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct GroupTrash {
     pub bytes: u64,
-    /// Those of the owner with the most.
+    /// Those of the holder with the most.
     pub owner_bytes: u64,
     pub is_deleting: bool,
 }
@@ -43,7 +44,7 @@ impl GroupTrash {
     pub fn of(state: &State, now: WallTime) -> Self {
         let age = state.trash.early_purge().map(|last| Duration::from_nanos(last.time.0.abs_diff(now.0)));
         let has_purged = age.is_some_and(|age| age < PURGE_REPORTED_FOR);
-        let owner_bytes = state.trash.by_owner().map(|(_, total)| total.bytes).max().unwrap_or(0);
+        let owner_bytes = holders(state, |total| total.bytes).first().map_or(0, |(bytes, _)| *bytes);
         Self {
             bytes: state.trash.total().bytes.max(u64::from(has_purged)),
             owner_bytes,
@@ -54,7 +55,7 @@ impl GroupTrash {
 
 #[derive(Clone, Debug, Default)]
 pub struct DiskPressure {
-    /// Each owner may keep this much in each group. The other groups copy it from the root group.
+    /// Each holder may keep this much in each group. The other groups copy it from the root group.
     pub owner_bytes_max: Option<u64>,
     groups: BTreeMap<GroupId, (GroupTrash, Instant)>,
     falls: u32,

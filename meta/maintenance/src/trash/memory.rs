@@ -1,30 +1,39 @@
 //! Chooses what to purge for lack of memory. A removed directory is the only way to the trash in it, which may have
 //! another owner or group. So the leader purges other records first.
 
+use super::holders;
 use mooseng_core::id::InodeId;
 use mooseng_meta_state::State;
-use mooseng_meta_state::trash::{TrashItem, TrashQueue};
-use std::cmp::Reverse;
+use mooseng_meta_state::trash::{TrashItem, TrashQueue, TrashTotal};
 
-/// Max records of one owner that stay for the trash below them, and max owners that one purge tries.
+/// Max records that stay for the trash below them, and max sets of candidates that one purge tries.
 const SPARED_MAX: usize = 4_096;
-const OWNERS_MAX: usize = 8;
+const TRIES_MAX: usize = 8;
+/// Max owners of one holder that give way together, because they have about as much.
+const PEERS_MAX: usize = 32;
 
-/// The oldest records of one owner.
+/// The oldest records of one owner and its peers.
 pub struct Candidates {
     /// Each with the directory that it names or keeps.
     records: Vec<(TrashItem, Option<InodeId>)>,
-    /// An eighth of the owner's records, so that a small trash does not go at once.
+    /// An eighth of their records, so that a small trash does not go at once.
     count: usize,
 }
 
-/// Begins with the owner who has the most.
+/// Begins with the holder that has the most.
 pub fn for_memory(state: &State, items_max: usize) -> impl Iterator<Item = Candidates> {
-    let mut owners = Vec::from_iter(state.trash.by_owner());
-    owners.sort_by_key(|(_, total)| Reverse(total.memory()));
-    owners.into_iter().take(OWNERS_MAX).map(move |(owner, total)| {
-        let count = items_max.min(total.records.div_ceil(8) as usize);
-        let queues = [false, true].map(|has_data| TrashQueue { owner, has_data });
+    let sets = holders(state, TrashTotal::memory).into_iter().flat_map(|(_, mut owners)| {
+        std::iter::from_fn(move || {
+            let most = owners.first()?.1.memory();
+            let peers = owners.partition_point(|(_, total)| total.memory() >= most - most / 8);
+            Some(Vec::from_iter(owners.drain(..peers.min(PEERS_MAX))))
+        })
+    });
+    sets.take(TRIES_MAX).map(move |peers| {
+        let count = items_max.min(peers.iter().map(|(_, total)| total.records.div_ceil(8) as usize).sum());
+        let queues = Vec::from_iter(
+            peers.iter().flat_map(|&(owner, _)| [false, true].map(|has_data| TrashQueue { owner, has_data })),
+        );
         let mut records = Vec::new();
         let mut files = 0;
         for item in state.trash.oldest(&queues).take(count + SPARED_MAX) {

@@ -3,37 +3,72 @@
 use super::*;
 use crate::registry::ServerSpace;
 use mooseng_core::id::{GroupId, InodeId, SessionId};
-use mooseng_core::namespace::{AttrChange, Op};
+use mooseng_core::namespace::{Answer, AttrChange, Limit, Op, QuotaLimits};
+use mooseng_core::plant::with_bug;
 use mooseng_meta_state::StateConfig;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::fixtures::{apply_next, at_second, create, mutate, name, overwrite};
 use mooseng_meta_state::trash::PurgeReason;
 use std::time::Duration;
 
-#[test]
-fn the_owner_with_the_most_gives_way() {
+/// Has one removed file of 100 bytes for each directory and user. `claim` has a quota.
+fn with_trash(files: &[(&str, u32)]) -> State {
     let mut state = State::new(StateConfig { trash_age_min: 0, ..StateConfig::default() });
     apply_next(&mut state, CommandKind::OpenSession { nonce: [1; 16], caches: false });
-    for uid in [1, 2, 2, 2, 2] {
-        let inode = create(&mut state, InodeId::ROOT, "file");
+    let mkdir =
+        Op::Mkdir { parent: InodeId::ROOT, name: name("claim"), mode: 0o777, umasked: 0, uid: 0, gid: 0 };
+    let Ok(Answer::Attr(claim)) = mutate(&mut state, SessionId(1), mkdir) else { panic!("a directory") };
+    let limits = QuotaLimits { inodes: Limit { soft: None, hard: Some(9) }, ..QuotaLimits::default() };
+    mutate(&mut state, SessionId(1), Op::SetQuota { directory: claim.inode, limits }).unwrap();
+    for &(directory, uid) in files {
+        let parent = if directory == "claim" { claim.inode } else { InodeId::ROOT };
+        let inode = create(&mut state, parent, "file");
         overwrite(&mut state, inode);
         let change = AttrChange { uid: Some(uid), ..AttrChange::default() };
-        for op in [
-            Op::SetAttr { inode, change },
-            Op::Unlink { parent: InodeId::ROOT, name: name("file"), expected: None },
-        ] {
+        for op in [Op::SetAttr { inode, change }, Op::Unlink { parent, name: name("file"), expected: None }] {
             mutate(&mut state, SessionId(1), op).unwrap();
         }
         apply_next(&mut state, CommandKind::Collect { orphans: vec![inode] });
     }
-    let left_after = |items| {
-        let mut state = state.clone();
-        apply_next(&mut state, CommandKind::PurgeTrash { items, reason: PurgeReason::Disks });
-        Vec::from_iter(state.trash.by_owner().map(|(_, total)| (total.records, total.bytes)))
-    };
-    assert_eq!(left_after(for_disks(&state, 400, 9)), [(2, 100), (8, 400)]);
-    assert_eq!(left_after(for_disks(&state, 250, 9)), [(2, 100), (6, 200)]);
-    assert_eq!(left_after(for_memory(&state, 9).next().unwrap().items(|_| true)), [(2, 100), (7, 400)]);
+    state
+}
+
+/// The records and bytes of each owner.
+fn left_after(state: &State, items: Vec<TrashItem>) -> Vec<(u64, u64)> {
+    let mut state = state.clone();
+    apply_next(&mut state, CommandKind::PurgeTrash { items, reason: PurgeReason::Disks });
+    Vec::from_iter(state.trash.by_owner().map(|(_, total)| (total.records, total.bytes)))
+}
+
+fn first_for_memory(state: &State) -> Vec<TrashItem> {
+    for_memory(state, 9).next().unwrap().items(|_| true)
+}
+
+#[test]
+fn the_owner_with_the_most_gives_way() {
+    let state = &with_trash(&[1, 2, 2, 2, 2].map(|uid| ("/", uid)));
+    assert_eq!(left_after(state, for_disks(state, 400, 9)), [(2, 100), (8, 400)]);
+    assert_eq!(left_after(state, for_disks(state, 250, 9)), [(2, 100), (6, 200)]);
+    assert_eq!(left_after(state, first_for_memory(state)), [(2, 100), (7, 400)]);
+}
+
+#[test]
+fn a_quota_gives_way_whichever_users_it_names() {
+    let files = [
+        [1, 1, 1].map(|uid| ("/", uid)),
+        [1, 2, 3].map(|uid| ("claim", uid)),
+        [3, 4, 4].map(|uid| ("claim", uid)),
+    ];
+    let state = &with_trash(files.as_flattened());
+    assert_eq!(GroupTrash::of(state, state.time()).owner_bytes, 600);
+    assert_eq!(
+        left_after(state, for_disks(state, 400, 9)),
+        [(6, 300), (2, 100), (2, 100), (3, 100), (3, 100)]
+    );
+    assert_eq!(left_after(state, first_for_memory(state))[..3], [(6, 300), (2, 100), (2, 100)]);
+
+    let state = &with_bug("trash-knows-only-users", || with_trash(files.as_flattened()));
+    assert_eq!(left_after(state, for_disks(state, 300, 9))[0], (7, 300), "the neighbour has lost a file");
 }
 
 /// One user has all the trash. `free` is what each disk of 10,000 bytes can still take.

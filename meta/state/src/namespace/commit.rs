@@ -48,6 +48,7 @@ impl State {
                 self.namespace.targets.insert(id, SymlinkTarget::new(target));
             }
         }
+        let quota = change.entries.last().and_then(|target| self.remember_quota(target.key.directory));
         let trashed = change.removed().and_then(|(entry, inode)| {
             let record = match holder(inode) {
                 Some((_, fact)) => &fact.inode.as_ref()?.record,
@@ -60,11 +61,13 @@ impl State {
                 inode,
                 record,
                 user: ctx.caller.uid,
+                quota,
                 time,
                 is_replaced: entry.new.is_some(),
             };
             let name = self.removed_name(&removed)?;
-            Some((inode, Edit::Trash { inode, directory, expiry: self.trash_name(directory, name)? }))
+            let quota = name.quota;
+            Some((inode, Edit::Trash { inode, directory, expiry: self.trash_name(directory, name)?, quota }))
         });
         let mut remote: BTreeMap<IntentId, Vec<Edit>> = BTreeMap::new();
         let mut emit = |inode, edit| match holder(inode) {
@@ -80,12 +83,20 @@ impl State {
         if let Some(Remains::Total(directory)) = remains {
             emit(directory, Edit::KeepTotal(directory));
         }
-        change.edits(&names, &mut emit);
+        change.edits(&names, quota, &mut emit);
         if let Some(Remains::Orphan { inode, directory, .. }) = remains {
             emit(inode, Edit::CountOrphan { inode, directory });
         }
         self.begin_delta(|| Delta::of(ctx, change.delta_edits()));
         Ok(remote)
+    }
+
+    fn remember_quota(&mut self, directory: InodeId) -> Option<InodeId> {
+        let quota = self.quotas.nearest(hierarchy!(self), directory);
+        if self.quotas.has_any() && self.namespace.inodes.get(&directory)?.last_quota() != quota {
+            self.namespace.change_inode(&directory, |record| record.set_last_quota(quota));
+        }
+        quota
     }
 
     /// Checks the quotas, and changes the totals. This precedes the edits, because a removed directory forgets its weight.
@@ -201,7 +212,7 @@ impl TreeChange<'_> {
     }
 
     /// Emits each edit with the inode whose group must apply it. Each inode gets one new version.
-    fn edits(&self, names: &[NameChange], mut emit: impl FnMut(InodeId, Edit)) {
+    fn edits(&self, names: &[NameChange], quota: Option<InodeId>, mut emit: impl FnMut(InodeId, Edit)) {
         let mut touched = None;
         for &EntryChange { key, name, new, .. } in &self.entries {
             let directory = key.directory;
@@ -222,7 +233,8 @@ impl TreeChange<'_> {
         for (position, name @ &NameChange { directory, inode, .. }) in names.iter().enumerate() {
             if let Some(created) = self.created.as_ref().filter(|created| created.id == inode) {
                 let mut record = created.inode.clone();
-                record.set_named_in((!record.is_directory()).then_some(directory));
+                record.set_named_in(Some(directory));
+                record.set_last_quota(quota);
                 emit(
                     inode,
                     Edit::CreateInode { inode: Keyed { key: inode, record }, acls: created.acls.clone() },

@@ -45,6 +45,7 @@ pub struct Inode {
     /// A directory's parent id, a device's number, or otherwise the size. No inode needs two of these.
     payload: u64,
     /// The directory of one of a file's names, or that in which an orphan counts, or 0. It may be in another group.
+    /// A directory has its [`Self::last_quota`] here.
     named_in: u64,
     pub(crate) atime: WallTime,
     pub(crate) mtime: WallTime,
@@ -214,7 +215,7 @@ impl Inode {
     }
 
     pub(crate) fn named_in(&self) -> Option<InodeId> {
-        InodeId::from_raw(self.named_in).filter(|_| self.orphaned_in().is_none())
+        InodeId::from_raw(self.named_in).filter(|_| !self.is_directory() && self.orphaned_in().is_none())
     }
 
     /// The directory for whose quotas an orphan counts.
@@ -224,6 +225,18 @@ impl Inode {
 
     pub(crate) fn set_named_in(&mut self, directory: Option<InodeId>) {
         self.named_in = directory.map_or(0, InodeId::raw);
+    }
+
+    /// The nearest quota at or above a directory, when a change of its names last knew that.
+    pub(crate) fn last_quota(&self) -> Option<InodeId> {
+        InodeId::from_raw(self.named_in).filter(|_| self.is_directory())
+    }
+
+    /// Does nothing for a file.
+    pub(crate) fn set_last_quota(&mut self, quota: Option<InodeId>) {
+        if self.is_directory() {
+            self.set_named_in(quota);
+        }
     }
 
     pub(crate) fn size(&self) -> u64 {

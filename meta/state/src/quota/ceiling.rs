@@ -91,6 +91,20 @@ impl Quotas {
         Some(vec![QuotaUse { directory: place, bytes, inodes }.plus(self.use_of(hierarchy, place).used())])
     }
 
+    /// The nearest quota at or above a directory, without a wait for another group.
+    ///
+    /// Each new name needs an allowance, which shows the quotas beyond a border. The directory remembers them after it ends.
+    pub(crate) fn nearest(&mut self, hierarchy: Hierarchy<'_>, directory: InodeId) -> Option<InodeId> {
+        let place = self.nearest_place(hierarchy, directory)?;
+        if !hierarchy.is_border(place) {
+            return Some(place);
+        }
+        match self.reported_ceiling(place) {
+            Some(ceiling) => ceiling.first().map(|quota| quota.directory),
+            None => hierarchy.namespace.inodes().get(&directory)?.last_quota(),
+        }
+    }
+
     /// An error is the border for which this group lacks an allowance.
     pub(super) fn ceiling(
         &mut self,

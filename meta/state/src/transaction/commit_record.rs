@@ -58,6 +58,7 @@ pub(crate) enum Edit {
         inode: InodeId,
         directory: InodeId,
         expiry: WallTime,
+        quota: InodeId,
     },
     /// The coordinator has counted the new orphan in `directory`. This follows the file's other edits.
     CountOrphan {
@@ -78,7 +79,7 @@ fields!(enum Edit {
     6 => DeleteDirectory(inode),
     152 => GrantLoans { item, serial },
     7 => RecordName(change),
-    8 => Trash { inode, directory, expiry },
+    8 => Trash { inode, directory, expiry } later { 1 => quota since 1 },
     9 => CountOrphan { inode, directory },
     10 => KeepTotal(inode),
 });
@@ -179,12 +180,12 @@ impl State {
                 }
             }
             Edit::GrantLoans { item, serial } => self.data.grant_loans(&self.backups, &item, serial),
-            Edit::Trash { inode, directory, expiry } => {
+            Edit::Trash { inode, directory, expiry, quota } => {
                 let time = ctime(WallTime(0));
                 if !self.layout.owns(directory) {
                     self.scalars.clock.witness(time);
                 }
-                self.trash.trash_inode(&self.data, &self.namespace, inode, directory, expiry, time);
+                self.trash.trash_inode(&self.data, &self.namespace, (inode, directory), quota, expiry, time);
             }
             Edit::CountOrphan { inode, directory } => {
                 return self

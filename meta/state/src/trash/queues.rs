@@ -13,21 +13,29 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 /// Estimates of memory: a record with its index, a hidden file's inode, and a slice with its extent.
-const RECORD_MEMORY: u64 = 148;
+const RECORD_MEMORY: u64 = 172;
 const INODE_MEMORY: u64 = 110;
 const SLICE_MEMORY: u64 = 136;
 /// The same for a trashed inode alone, an extended attribute without its bytes, and an ACL.
-const TRASHED_MEMORY: u64 = 80;
+const TRASHED_MEMORY: u64 = 88;
 const XATTR_MEMORY: usize = 40;
 const ACL_MEMORY: usize = 80;
 /// The same for each further extent of a slice.
 const EXTENT_MEMORY: u64 = 8;
 const SLICE_BYTES: u64 = 4 << 20;
 
+/// Whom a record is charged to. A tenant may choose the user, but not the quota.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct TrashOwner {
+    /// The nearest directory with a quota over the removed name, or 0.
+    pub quota: InodeId,
+    pub user: u32,
+}
+
 /// Each owner has two queues, so a purge for disk space leaves names and directories alone.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct TrashQueue {
-    pub owner: u32,
+    pub owner: TrashOwner,
     pub has_data: bool,
 }
 
@@ -54,6 +62,7 @@ pub struct TrashTotal {
     pub extra_memory: u64,
 }
 
+fields!(closed struct TrashOwner { quota, user });
 fields!(closed struct TrashQueue { owner, has_data });
 fields!(closed enum TrashKey {
     1 => Name { directory, cookie },
@@ -86,7 +95,7 @@ impl Queued {
         let EntryKey { directory, cookie } = key;
         Self {
             slot: directory.slot(),
-            queue: TrashQueue { owner: name.owner, has_data: false },
+            queue: TrashQueue { owner: TrashOwner { quota: name.quota, user: name.owner }, has_data: false },
             item: TrashItem { expiry: name.expiry, record: TrashKey::Name { directory, cookie } },
             total: TrashTotal { records: 1, ..TrashTotal::default() },
         }
@@ -94,9 +103,10 @@ impl Queued {
 
     fn inode(inode: InodeId, directory: InodeId, trashed: &TrashedInode) -> Self {
         let bytes = trashed.bytes.unwrap_or(0);
+        let owner = TrashOwner { quota: trashed.quota, user: trashed.owner };
         Self {
             slot: inode.slot(),
-            queue: TrashQueue { owner: trashed.owner, has_data: bytes > 0 },
+            queue: TrashQueue { owner, has_data: bytes > 0 },
             item: TrashItem { expiry: trashed.expiry, record: TrashKey::Inode { inode, directory } },
             total: TrashTotal {
                 records: 1,
@@ -150,7 +160,8 @@ impl Trash {
         self.trash_totals.total(&None)
     }
 
-    pub fn by_owner(&self) -> impl Iterator<Item = (u32, TrashTotal)> {
+    /// In the order of the owners.
+    pub fn by_owner(&self) -> impl Iterator<Item = (TrashOwner, TrashTotal)> {
         self.trash_totals.totals().filter_map(|(owner, total)| Some(((*owner)?, *total)))
     }
 

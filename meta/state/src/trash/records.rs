@@ -21,6 +21,8 @@ const HASH_BITS: u32 = 31;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RemovedName {
     pub entry: EntryRecord,
+    /// See [`super::TrashOwner::quota`].
+    pub quota: InodeId,
     /// The owner of its inode at the removal.
     pub owner: u32,
     /// The user who has removed it. For a change from another region, this is the owner.
@@ -40,6 +42,7 @@ pub(crate) struct TrashedInode {
     /// When it last lost a name there.
     pub(super) removed: WallTime,
     pub(super) expiry: WallTime,
+    pub(super) quota: InodeId,
     pub(super) owner: u32,
     /// The version at which a regular file lost one of several names, or 0.
     pub(super) version: u64,
@@ -60,8 +63,10 @@ pub(super) struct RemovedDirectory {
     pub(super) xattrs: Vec<Keyed<Xattr>>,
 }
 
-fields!(struct RemovedName { entry, owner, user, time, removed, expiry, is_replaced });
-fields!(struct TrashedInode { removed, expiry, owner, version, bytes, extra_memory, xattrs_hash, directory });
+fields!(struct RemovedName { entry, owner, user, time, removed, expiry, is_replaced } later { 1 => quota since 1 });
+fields!(struct TrashedInode { removed, expiry, owner, version, bytes, extra_memory, xattrs_hash, directory } later {
+    1 => quota since 1,
+});
 fields!(struct RemovedDirectory { inode, acls, xattrs });
 keyed_records! {
     213 => RemovedName: EntryKey,

@@ -20,6 +20,8 @@ pub(crate) struct RemovedEntry<'a> {
     pub(crate) inode: InodeId,
     pub(crate) record: &'a Inode,
     pub(crate) user: u32,
+    /// The nearest quota over the name.
+    pub(crate) quota: Option<InodeId>,
     pub(crate) time: WallTime,
     pub(crate) is_replaced: bool,
 }
@@ -58,8 +60,8 @@ impl Trash {
         &mut self,
         data: &Data,
         namespace: &Namespace,
-        inode: InodeId,
-        directory: InodeId,
+        (inode, directory): (InodeId, InodeId),
+        quota: InodeId,
         expiry: WallTime,
         time: WallTime,
     ) {
@@ -69,6 +71,7 @@ impl Trash {
         let trashed = TrashedInode {
             removed: time,
             expiry: earlier.map_or(expiry, |earlier| earlier.expiry.max(expiry)),
+            quota,
             owner: record.uid,
             version,
             xattrs_hash: if version == 0 { 0 } else { namespace.xattrs_hash(inode) },
@@ -102,7 +105,9 @@ impl State {
         let expiry = self.expiry_of(removed)?;
         let entry = EntryRecord::new(name, inode, record.kind);
         let time = WallTime(time.0 - time.0 % MILLISECOND);
-        Some(RemovedName { entry, owner: record.uid, user, time, removed: time, expiry, is_replaced })
+        let quota =
+            removed.quota.filter(|_| plant!("trash-knows-only-users", true, false)).unwrap_or_default();
+        Some(RemovedName { entry, quota, owner: record.uid, user, time, removed: time, expiry, is_replaced })
     }
 
     /// Adds it as the newest of its name, if a cookie is left. Returns the expiry for [`Self::trash_inode`].

@@ -289,6 +289,7 @@ impl Volume<'_> {
             self.state.namespace.change_inode(&id, |record| {
                 record.set_class(parent.class());
                 record.set_retention(parent.retention());
+                record.set_last_quota(parent.last_quota());
             });
         }
         if self.state.namespace.is_orphan(id) {

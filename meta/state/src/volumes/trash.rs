@@ -2,8 +2,8 @@
 
 use super::Volume;
 use super::queue::Step;
-use crate::Inode;
 use crate::trash::RemovedEntry;
+use crate::{Inode, hierarchy};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::FileKind;
 use mooseng_core::{plant, probe};
@@ -50,6 +50,7 @@ impl<'a> Removals<'a> {
 impl Volume<'_> {
     pub(super) fn trash(&mut self, inode: InodeId, place: &Place) {
         let Place { directory, ref name } = *place;
+        let quota = self.state.quotas.nearest(hierarchy!(self.state), directory);
         let Ok(record) = self.view().inode(inode) else { return };
         let removed = RemovedEntry {
             directory,
@@ -57,19 +58,21 @@ impl Volume<'_> {
             inode,
             record,
             user: record.uid,
+            quota,
             time: self.time,
             is_replaced: false,
         };
         if self.view().inode(directory).is_ok_and(|parent| parent.is_directory())
             && let Some(name) = self.state.removed_name(&removed)
+            && let quota = name.quota
             && let Some(expiry) = self.state.trash_name(directory, name)
         {
             probe!("a merge fills the trash");
             self.state.trash.trash_inode(
                 &self.state.data,
                 &self.state.namespace,
-                inode,
-                directory,
+                (inode, directory),
+                quota,
                 expiry,
                 self.time,
             );
