@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 const PAGE: &str = "docs/development/records.md";
-const STORING_CRATES: [&str; 4] = ["core/", "meta/state/", "meta/merge/", "meta/regions/"];
+const STORING_CRATES: [&str; 5] = ["core/", "meta/store/", "meta/state/", "meta/merge/", "meta/regions/"];
 const OPENING: &str = "# Records
 
 Use this page to decode a table, a log command or a volume's change. [formats.md](formats.md#fields) has the rules.

@@ -2,13 +2,13 @@
 //!
 //! A metalogger can replace only its latest mark. Whatever it reports, the marks of its last 366 days stay.
 
-use crate::store::field::keyed_records;
-use crate::store::subject::subject;
+use crate::subject::subject;
 use crate::{Hosts, SmallTable, fields};
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::time::WallTime;
+use mooseng_meta_store::keyed_records;
 use std::collections::BTreeSet;
 
 subject! {

@@ -24,14 +24,14 @@ mod tests;
 
 use crate::backup::generation::Generation;
 use crate::command::BackupCommand;
-use crate::store::field::keyed_records;
-use crate::store::subject::subject;
+use crate::subject::subject;
 use crate::{BySlot, HeldBackups, Scalars, Settings, SmallTable, State, StateTable, fields};
 use mooseng_core::id::{GroupId, SliceId};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::plant;
 use mooseng_core::setting::{BACKUPS_HELD, BACKUPS_HELD_MAX, Setting};
 use mooseng_core::time::WallTime;
+use mooseng_meta_store::keyed_records;
 
 subject! {
     /// The backups and restore points whose data are kept, and the last restore.

@@ -11,7 +11,7 @@ pub(crate) mod rebalance_command;
 pub(crate) mod record;
 pub(crate) mod set_mode;
 
-use crate::store::subject::subject;
+use crate::subject::subject;
 use crate::{ChunkServerRecord, Rebalance, ServerMode, SmallTable};
 
 subject! {

@@ -1,7 +1,6 @@
 //! The root group's definitions of named storage classes. No rule of `apply` depends on them, and none is ever deleted.
 
-use crate::store::field::keyed_records;
-use crate::store::subject::subject;
+use crate::subject::subject;
 use crate::{SliceTime, SmallTable, State, fields};
 use mooseng_core::class::{CLASSES_MAX, ClassDefinition, ClassId, Classes};
 use mooseng_core::id::{ServerId, SliceId};
@@ -42,7 +41,6 @@ fields!(enum ClassCommand {
     3 => AddBucket { label, bucket, servers },
     4 => RemoveBucket { label, servers },
 });
-keyed_records! { 24 => ClassDefinition: ClassId, }
 
 impl NamedClasses {
     pub fn all(&self) -> Classes {

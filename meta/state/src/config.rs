@@ -1,11 +1,11 @@
 //! The limits of a Raft group, chosen when it is created. They are part of the state: replicas with
 //! different limits would apply the same command differently.
 
-use crate::store::record::{Reader, Sink};
 use mooseng_core::extent::COMMIT_EXTENTS_MAX;
 use mooseng_core::history::Retention;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::LINKS_MAX;
+use mooseng_meta_store::record::{Reader, Sink};
 
 /// Limits that all replicas of a group share. Only the level ever changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

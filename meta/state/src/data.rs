@@ -18,7 +18,6 @@ pub(crate) mod recent;
 pub(crate) mod rewrite;
 pub(crate) mod rules;
 pub(crate) mod slice;
-pub(crate) mod slice_sets;
 pub(crate) mod source_range;
 mod store_inline;
 
@@ -33,9 +32,7 @@ use crate::data::loans::{Borrowed, Loan, LoanSerial};
 use crate::data::part_index::PartTotal;
 use crate::data::recent::Recent;
 use crate::data::rewrite::Alias;
-use crate::store::by_slot::SlotSums;
-use crate::store::subject::subject;
-use crate::store::tree::Tree;
+use crate::subject::subject;
 use crate::undo::is_undo_file;
 use crate::{
     BySlot, ClassTotal, Cut, ExtentKey, FileChange, FormatTotal, Garbage, Inline, Inode, Live, Pending,
@@ -48,6 +45,8 @@ use mooseng_core::key::WrappedKey;
 use mooseng_core::namespace::rules::{effects, permission};
 use mooseng_core::namespace::{Answer, Attr, ContentChange, FileKind, Op, Outcome, Refusal, Shape, Subject};
 use mooseng_core::{plant, probe};
+use mooseng_meta_store::by_slot::SlotSums;
+use mooseng_meta_store::tree::Tree;
 
 subject! {
     /// Which bytes each file has, and where they are.
@@ -59,6 +58,7 @@ subject! {
             live: BySlot<StateTable<Live>> => pub live,
             /// The stored IDs of rewritten slices, and the keys of encrypted ones.
             aliases: BySlot<StateTable<Alias>> => pub(crate) aliases,
+            /// A table of their own, so that slices without a key take no memory for it.
             slice_keys: BySlot<StateTable<WrappedKey>>,
             pending: BySlot<StateTable<Pending>> => pub(crate) pending_table,
             garbage: BySlot<StateTable<Garbage>> => pub garbage_table,

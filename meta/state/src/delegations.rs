@@ -17,14 +17,14 @@ pub(crate) use late::EndedTenure;
 
 use crate::quota::Restrictions;
 use crate::quota::credit::DirectoryCredit;
-use crate::store::field::keyed_records;
-use crate::store::subject::subject;
-use crate::store::tree::Tree;
+use crate::subject::subject;
 use crate::{State, StateTable, fields, hierarchy};
 use mooseng_core::delegation::{BatchLimits, Budget, IdRange, LocalChange};
 use mooseng_core::id::{IdKind, InodeId, SessionId, SliceId};
 use mooseng_core::namespace::Answer;
 use mooseng_core::time::WallTime;
+use mooseng_meta_store::keyed_records;
+use mooseng_meta_store::tree::Tree;
 use std::collections::BTreeSet;
 
 subject! {

@@ -4,8 +4,7 @@ pub mod reach;
 pub mod residence;
 
 use crate::command::Reply;
-use crate::store::field::keyed_records;
-use crate::store::subject::subject;
+use crate::subject::subject;
 use crate::{Keyed, Nonce, SmallTable, State, StateTable, fields};
 use mooseng_core::capability::{Key, PartAccess, PrincipalId};
 use mooseng_core::codec::COUNT_MAX;
@@ -14,6 +13,7 @@ use mooseng_core::export::{Export, ExportRule};
 use mooseng_core::id::{PartId, SessionId};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::namespace::{NewSlice, Refusal};
+use mooseng_meta_store::keyed_records;
 use std::ops::BitXor;
 
 subject! {

@@ -17,7 +17,7 @@ use crate::apply::ApplyContext;
 use crate::command::{Effect, GroupCommand, Plan, Reply, SlotCommand};
 use crate::delegations::{self, BatchTerms};
 use crate::sessions::{self, SessionRequest};
-use crate::store::subject::subject;
+use crate::subject::subject;
 use crate::{AllocatedReplica, Payer, Placement, SmallTable, State, volumes};
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::id::{GroupId, IdKind, InodeId};

@@ -32,7 +32,7 @@ pub use rules::{
     METADATA_HOSTS_MAX, add_disk, add_host, after_new_group, chunk_process, execute, usual_metadata_hosts,
 };
 
-use crate::store::subject::subject;
+use crate::subject::subject;
 use crate::{SmallTable, State};
 use mooseng_core::env::Authority;
 use mooseng_core::id::ServerId;

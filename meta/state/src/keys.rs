@@ -17,13 +17,13 @@ pub(crate) use copies::SurvivingKeys;
 pub use keyring::{KeyError, Keyring};
 pub use usage::KeyUses;
 
-use crate::store::field::keyed_records;
-use crate::store::subject::subject;
+use crate::subject::subject;
 use crate::{SmallTable, State, fields};
 use bytes::Bytes;
 use mooseng_core::class::FileClass;
 use mooseng_core::key::{KeyName, KeyVersion};
 use mooseng_core::time::WallTime;
+use mooseng_meta_store::keyed_records;
 use std::collections::{BTreeMap, BTreeSet};
 
 subject! {

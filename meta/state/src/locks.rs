@@ -4,7 +4,7 @@
 pub(crate) mod records;
 
 use crate::apply::ApplyContext;
-use crate::store::subject::subject;
+use crate::subject::subject;
 use crate::{LockTable, State, data};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{

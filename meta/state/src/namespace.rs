@@ -22,10 +22,10 @@ mod writes;
 pub(crate) mod xattr;
 
 use crate::namespace::inode_table::{InodeTable, OwnerSums};
-use crate::store::subject::subject;
-use crate::store::tracked::Tracked;
+use crate::subject::subject;
 use crate::{BySlot, Counter, EntryRecord, Orphan, StateTable, SymlinkTarget, Xattr};
 use mooseng_core::namespace::Acl;
+use mooseng_meta_store::tracked::Tracked;
 
 subject! {
     /// Inodes and their names.
@@ -39,6 +39,8 @@ subject! {
             targets: Tracked<SymlinkTarget> => pub(crate) targets,
             orphans: BySlot<StateTable<Orphan>> => pub orphans,
             xattrs: Tracked<Xattr> => pub(crate) xattrs,
+            /// An access ACL has the mode 0. Its entries for the owner, the mask and the others are the inode's mode, so a
+            /// chmod changes no record.
             acls: Tracked<Acl> => pub acls,
         }
         nested_indexes {

@@ -13,13 +13,13 @@ pub use reports::{CapReport, CapReporter, CapRow, OwnerPage, ReportId};
 
 use crate::command::{CommandKind, GroupCommand};
 use crate::namespace::inode_table::{Charge, OwnerSums};
-use crate::store::field::keyed_records;
-use crate::store::subject::subject;
-use crate::store::tree::Tree;
+use crate::subject::subject;
 use crate::{SmallTable, State, StateTable, fields};
 use mooseng_core::id::GroupId;
 use mooseng_core::namespace::{Quota, QuotaLimits, Refusal};
 use mooseng_core::owner::{OWNER_QUOTAS_MAX, Owner, OwnerUse};
+use mooseng_meta_store::keyed_records;
+use mooseng_meta_store::tree::Tree;
 
 subject! {
     /// The quotas of users and groups.

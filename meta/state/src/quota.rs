@@ -32,15 +32,14 @@ use crate::quota::orphans::RemovedDirectory;
 use crate::quota::recount::Recount;
 use crate::quota::totals::{Total, Unpropagated, Unsent};
 use crate::quota::version::QuotaVersion;
-use crate::store::field::keyed_records;
-use crate::store::subject::subject;
-use crate::store::tracked::Tracked;
-use crate::store::tree::Tree;
+use crate::subject::subject;
 use crate::{Amount, BySlot, Hierarchy, Layout, Scalars, SmallTable, StateTable};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Limit, Quota, QuotaLimits};
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
+use mooseng_meta_store::tracked::Tracked;
+use mooseng_meta_store::tree::Tree;
 
 subject! {
     /// The totals and quotas of directories.
@@ -158,5 +157,3 @@ impl Quotas {
         }
     }
 }
-
-keyed_records! { 108 => Quota: InodeId, }

@@ -16,12 +16,12 @@ mod volume_windows;
 pub use volume_windows::VolumeWindow;
 
 use crate::command::{Effect, Reply};
-use crate::store::subject::subject;
-use crate::store::tree::Tree;
+use crate::subject::subject;
 use crate::{AnswerKey, CachedOutcome, CachedReply, CachingSession, Nonce, SessionRecord, State, StateTable};
 use mooseng_core::id::{SessionId, SliceId};
 use mooseng_core::namespace::{Outcome, Refusal};
 use mooseng_core::{plant, probe};
+use mooseng_meta_store::tree::Tree;
 use mooseng_net::convert::{FailureDomain, volume_of_sequence};
 
 subject! {

@@ -1,13 +1,13 @@
 //! Cluster-wide settings, which `mooseng config ls` changes. A setting that is not set has no record, and each server then
 //! follows its own configuration.
 
-use crate::store::field::keyed_records;
-use crate::store::subject::subject;
+use crate::subject::subject;
 use crate::{SmallTable, State, fields};
 use mooseng_core::label::Label;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::schedule::PointSchedule;
 use mooseng_core::setting::Setting;
+use mooseng_meta_store::keyed_records;
 
 subject! {
     /// The cluster-wide settings that are set.

@@ -26,7 +26,7 @@ pub(crate) mod tests;
 
 pub use pieces::EditPieces;
 
-use crate::store::subject::subject;
+use crate::subject::subject;
 use crate::{Arrival, Balancing, Departure, SlotSet, SmallTable, State};
 use mooseng_core::id::Slot;
 use mooseng_core::limit;

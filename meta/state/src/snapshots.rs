@@ -15,7 +15,7 @@ pub use catalog::{
 pub use command::SnapshotCommand;
 pub use schedules::{SCHEDULES_MAX, ScheduleRecord};
 
-use crate::store::subject::subject;
+use crate::subject::subject;
 use crate::{SmallTable, StateTable};
 
 subject! {

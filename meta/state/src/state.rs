@@ -3,11 +3,8 @@
 use crate::delegations::AppliedChange;
 use crate::namespace::entry;
 use crate::slots::disposal::Disposal;
-use crate::store::digest::Digest;
-use crate::store::edits::{RecordEdit, RecordEdits};
-use crate::store::subject::{SlotSubject, Subject, assert_distinct};
-use crate::store::subjects::subjects;
-use crate::store::summary::Summary;
+use crate::subject::subjects::subjects;
+use crate::subject::{SlotSubject, Subject, assert_distinct};
 use crate::{
     AnswerKey, Backups, Chains, Data, Delegations, Disks, EntryKey, EntryLookup, Exports, Hosts, Inode, Keys,
     LastMoves, Layout, Locks, Moves, NamedClasses, Namespace, OwnerQuotas, Payer, Quotas, Reader, Sessions,
@@ -21,6 +18,9 @@ use mooseng_core::level::Level;
 use mooseng_core::namespace::{Attr, Name, Refusal};
 use mooseng_core::probe;
 use mooseng_core::time::{Stamp, WallTime};
+use mooseng_meta_store::digest::Digest;
+use mooseng_meta_store::edits::{RecordEdit, RecordEdits};
+use mooseng_meta_store::summary::Summary;
 use mooseng_volume::Change;
 use std::sync::Arc;
 

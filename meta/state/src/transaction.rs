@@ -7,9 +7,9 @@ pub(crate) mod intent;
 pub mod prepare;
 pub(crate) mod view;
 
-use crate::store::subject::subject;
-use crate::store::tree::Tree;
+use crate::subject::subject;
 use crate::{CallId, CommitRecord, Intent, IntentId, Item, StateTable};
+use mooseng_meta_store::tree::Tree;
 
 subject! {
     /// The transactions that are prepared or committed here, and not yet resolved.

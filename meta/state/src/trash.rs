@@ -27,14 +27,14 @@ pub(crate) use records::TrashedInode;
 pub(crate) use removal::RemovedEntry;
 
 use crate::apply::{ApplyContext, update};
-use crate::store::by_slot::SlotSums;
-use crate::store::subject::subject;
-use crate::store::tree::Tree;
+use crate::subject::subject;
 use crate::{BySlot, Inode, Namespace, SmallTable, State, StateTable};
 use mooseng_core::history::Retention;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Attr, Op, Outcome, Refusal, Shape, Subject};
 use mooseng_core::time::WallTime;
+use mooseng_meta_store::by_slot::SlotSums;
+use mooseng_meta_store::tree::Tree;
 use std::cell::LazyCell;
 
 subject! {

@@ -32,7 +32,7 @@ pub(crate) use records::{UndoIndex, UndoRecord, UndoTotals};
 pub use records::{UndoKey, UndoTotal, Verdict};
 pub(crate) use values::SavedValue;
 
-use crate::store::subject::subject;
+use crate::subject::subject;
 use crate::{BySlot, SmallTable, State, StateTable, fields, undo};
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{InodeId, VolumeId};

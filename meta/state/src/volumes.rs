@@ -63,7 +63,7 @@ pub(crate) use query::query;
 pub(crate) use records::RecordPart;
 pub(crate) use space::joined;
 
-use crate::store::subject::subject;
+use crate::subject::subject;
 use crate::{BySlot, SmallTable, State, StateTable};
 use mooseng_core::id::{InodeId, RegionId, VolumeId};
 use mooseng_core::limit;

@@ -6,12 +6,12 @@
 //!
 //! The skipped slice IDs count as forgotten, so their parts are deleted once the operator has confirmed the generation.
 
-use crate::store::field::keyed_records;
 use crate::{Backups, State, fields, hosts};
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::id::{ReplicaId, SessionId};
 use mooseng_core::plant;
 use mooseng_core::time::{Stamp, WallTime};
+use mooseng_meta_store::keyed_records;
 
 /// 2024-01-01 in milliseconds since 1970.
 const EPOCH_MS: u64 = 1_704_067_200_000;

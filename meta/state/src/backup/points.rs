@@ -9,12 +9,12 @@
 //! The root group lists them apart from the operator's backups, so neither aborts or releases the other. A point is
 //! named by the log index of its `Begin`, and holds slices as a backup does.
 
-use crate::store::field::keyed_records;
 use crate::{Backups, Layout, Settings, SmallTable, State, Table, fields};
 use mooseng_core::id::GroupId;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::probe;
 use mooseng_core::time::WallTime;
+use mooseng_meta_store::keyed_records;
 use std::collections::BTreeMap;
 
 /// The metalogger of a point that runs for this long is taken for dead.

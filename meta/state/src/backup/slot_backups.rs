@@ -3,10 +3,10 @@
 //! A backup is named by the root group's log index of its `Begin`, and only the root group knows its stage. The other
 //! groups hold its slices from its [barrier](mooseng_meta_server::backup::barrier) until they learn that it has ended.
 
-use crate::store::field::keyed_records;
 use crate::{Backups, Scalars, State, fields};
 use mooseng_core::id::SliceId;
 use mooseng_core::plant;
+use mooseng_meta_store::keyed_records;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The next slice counter of a slot at the barrier of each backup.

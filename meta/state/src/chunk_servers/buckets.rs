@@ -2,11 +2,11 @@
 //!
 //! A bucket has the only copy of its slices. So a heartbeat alone must not make one.
 
-use crate::store::field::keyed_records;
 use crate::{Disks, fields};
 use mooseng_core::id::ServerId;
 use mooseng_core::label::Label;
 use mooseng_core::namespace::Refusal;
+use mooseng_meta_store::keyed_records;
 use std::collections::BTreeSet;
 
 /// Max chunk servers of one bucket, and max buckets.

@@ -2,11 +2,11 @@
 //! service has no record. A retired server keeps its record for good, so that its number is never used again.
 
 use crate::hosts::HostRecord;
-use crate::store::field::keyed_records;
 use crate::{Disks, Scalars, fields};
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::id::ServerId;
 use mooseng_core::setting::Drain;
+use mooseng_meta_store::keyed_records;
 
 /// The rest of a maintenance period. It holds no time of day: each leader counts it down on its monotonic clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

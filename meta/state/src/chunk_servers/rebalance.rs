@@ -1,11 +1,11 @@
 //! The operator's last order to rebalance the chunk servers, and how it ended. [`mooseng_meta_maintenance::repair`] acts on it.
 
 use crate::command::RebalanceChange;
-use crate::store::field::keyed_records;
 use crate::{Disks, Scalars, fields};
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::plant;
+use mooseng_meta_store::keyed_records;
 use std::ops::RangeInclusive;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

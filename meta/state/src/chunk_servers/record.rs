@@ -2,10 +2,10 @@
 //! are only in the leader's memory.
 
 use crate::hosts::chunk_process;
-use crate::store::field::keyed_records;
 use crate::{Disks, SmallTable, State, fields};
 use mooseng_core::id::ServerId;
 use mooseng_core::label::{DiskKind, Labels};
+use mooseng_meta_store::keyed_records;
 
 /// Max length of an address or a rack name, in bytes.
 pub const LOCATION_BYTES_MAX: usize = 200;

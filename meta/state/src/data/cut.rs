@@ -12,13 +12,13 @@
 //! range is visible. Cuts of a file never overlap. Cuts outlive a removed file.
 
 use super::extent_table::{ExtentTable, Extents};
-use crate::store::by_slot::SlotWalk;
-use crate::store::field::keyed_records;
-use crate::store::tree::Walk;
 use crate::{Backups, Data, ExtentKey, ExtentRecord, State, StateTable, fields};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::FileExtent;
 use mooseng_core::{plant, probe};
+use mooseng_meta_store::by_slot::SlotWalk;
+use mooseng_meta_store::keyed_records;
+use mooseng_meta_store::tree::Walk;
 
 /// A hidden range, keyed by its inode and its end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

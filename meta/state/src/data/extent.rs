@@ -4,9 +4,9 @@
 //! the next extent, so one search finds the start of a range.
 
 use crate::fields;
-use crate::store::field::keyed_records;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::FileExtent;
+use mooseng_meta_store::{keyed_records, slot_keys};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct ExtentKey {
@@ -14,6 +14,7 @@ pub(crate) struct ExtentKey {
     pub(crate) end: u64,
 }
 
+slot_keys! { ExtentKey: |key| key.inode.slot(); }
 fields!(closed struct ExtentKey { inode, end });
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

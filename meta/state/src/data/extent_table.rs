@@ -7,14 +7,15 @@ mod pack;
 #[cfg(test)]
 mod tests;
 
-use crate::store::by_slot::{BySlot, Partition, SlotWalk};
-use crate::store::edits::{self, Editable, RecordEdit};
-use crate::store::summary::Summary;
-use crate::store::tree::{Tree, Walk};
 use crate::{ExtentKey, ExtentRecord};
 use mooseng_core::id::{InodeId, SliceId, Slot};
 use mooseng_core::visits;
+use mooseng_meta_store::by_slot::{BySlot, Partition, Partitioned, SlotWalk};
+use mooseng_meta_store::edits::{self, Editable, RecordEdit};
+use mooseng_meta_store::summary::Summary;
+use mooseng_meta_store::tree::{Tree, Walk};
 use pack::{Key, Pack, Row, join, key_of};
+use std::ops::Deref;
 use std::sync::Arc;
 
 /// Max extents of a pack in a large slot.
@@ -22,8 +23,30 @@ const PACK_MAX: usize = 128;
 /// Max extents of a pack in a small slot. Memory does not matter there, and small tests split and merge packs.
 const PACK_MAX_SMALL: usize = 4;
 
-pub(crate) type ExtentTable = BySlot<SlotExtents>;
 pub(crate) type Extents<'a> = SlotWalk<'a, SlotExtents, PackWalk<'a>>;
+
+#[derive(Clone, Default)]
+pub(crate) struct ExtentTable(BySlot<SlotExtents>);
+
+impl Deref for ExtentTable {
+    type Target = BySlot<SlotExtents>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl Partitioned for ExtentTable {
+    type Partition = SlotExtents;
+
+    fn by_slot(&self) -> &BySlot<SlotExtents> {
+        &self.0
+    }
+
+    fn replace(&mut self, slot: Slot, extents: SlotExtents) -> SlotExtents {
+        self.0.replace(slot, extents)
+    }
+}
 
 impl ExtentTable {
     pub(crate) fn iter(&self) -> Extents<'_> {
@@ -47,11 +70,11 @@ impl ExtentTable {
     }
 
     pub(crate) fn insert(&mut self, key: ExtentKey, extent: ExtentRecord) -> Option<ExtentRecord> {
-        self.edit(key.inode.slot(), |extents| extents.insert(key, extent))
+        self.0.edit(key.inode.slot(), |extents| extents.insert(key, extent))
     }
 
     pub(crate) fn remove(&mut self, key: &ExtentKey) -> Option<ExtentRecord> {
-        self.edit(key.inode.slot(), |extents| extents.remove(key))
+        self.0.edit(key.inode.slot(), |extents| extents.remove(key))
     }
 }
 

@@ -1,9 +1,9 @@
 //! The slices of each format, and their totals. Derived from the live slices, slot by slot. It knows no definition.
 
-use crate::store::by_slot::summand;
 use crate::{Data, Live, State, fields};
 use mooseng_core::class::SliceFormat;
 use mooseng_core::id::SliceId;
+use mooseng_meta_store::summand;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct FormatTotal {

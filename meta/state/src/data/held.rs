@@ -1,10 +1,10 @@
 //! Keeps the slices that only a backup needs.
 
-use crate::store::field::keyed_records;
 use crate::{Backups, Data, fields};
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::id::SliceId;
 use mooseng_core::probe;
+use mooseng_meta_store::keyed_records;
 
 /// A live slice that no extent refers to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -5,13 +5,13 @@
 //! slice, whichever files they are in.
 
 use super::recent::FileChange;
-use crate::store::field::keyed_records;
 use crate::volumes::is_held_file;
 use crate::{Backups, Data, Exports, ExtentKey, ExtentRecord, Scalars, SliceMark, SlotSet, State, fields};
 use bytes::Bytes;
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::id::{InodeId, SliceId};
+use mooseng_meta_store::keyed_records;
 
 /// Budget overhead per inline slice. Without it, many small slices would use much more memory than the
 /// budget.

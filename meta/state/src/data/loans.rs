@@ -26,12 +26,12 @@ pub(crate) use check::LoanCheck;
 pub use check::loan_defects;
 pub use recount::recount_loans;
 
-use crate::store::field::keyed_records;
 use crate::{Layout, Live, Scalars, SliceTime, State, fields};
 use mooseng_core::class::{SliceFormat, StorageClass};
 use mooseng_core::cross_checksum::SliceDigest;
 use mooseng_core::id::{SliceId, Slot};
 use mooseng_core::key::WrappedKey;
+use mooseng_meta_store::keyed_records;
 
 /// Orders the copies into one slot: its ownership epoch, and the log index of the copy in its group.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]

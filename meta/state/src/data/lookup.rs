@@ -3,7 +3,6 @@
 
 use super::cut::VisibleExtents;
 use super::recent::{FileChange, SliceChange, is_thinned};
-use crate::store::by_slot::{SlotSums, Summand, summand};
 use crate::{
     Backups, Data, ExtentKey, ExtentRecord, Garbage, Layout, Live, PartServers, Pending, SliceCounter,
     SliceTime, SlotSet, State,
@@ -14,6 +13,8 @@ use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::key::SliceSecret;
 use mooseng_core::namespace::{FileExtent, SliceInfo};
 use mooseng_core::plant;
+use mooseng_meta_store::by_slot::{SlotSums, Summand};
+use mooseng_meta_store::summand;
 
 /// The plain bytes of live slices, each counted once however many parts it has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

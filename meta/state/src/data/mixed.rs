@@ -4,11 +4,11 @@
 //! Only a copy by reference and the storing of inline slices can mix one. Marks are set even
 //! while the cluster has no export. A mark ends with its slice. A slot that borrows the slice has a mark of its own.
 
-use crate::store::field::keyed_records;
 use crate::volumes::is_held_file;
 use crate::{Data, State, fields};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{FileExtent, InlinePlace};
+use mooseng_meta_store::keyed_records;
 use std::collections::BTreeSet;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

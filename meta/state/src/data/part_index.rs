@@ -1,12 +1,13 @@
 //! Which parts the state assigns to each chunk server, and their totals. Derived from the live slices, slot by slot.
 
-use crate::store::by_slot::{Partitioned, summand};
 use crate::{Data, Live, SliceChange, State, fields};
 use mooseng_core::class::StorageClass;
 use mooseng_core::erasure::Layout;
 use mooseng_core::id::{PartId, ServerId, SliceId, Slot};
 use mooseng_core::parts_digest::PartsDigest;
 use mooseng_core::plant;
+use mooseng_meta_store::by_slot::Partitioned;
+use mooseng_meta_store::summand;
 
 /// The key of the parts that have no server.
 const UNASSIGNED: ServerId = ServerId(0);

@@ -3,9 +3,9 @@
 //! They are neither hashed nor in an image. A reader that is new or has fallen behind scans everything once.
 
 use crate::Data;
-use crate::store::tree::Tree;
 use mooseng_core::id::{InodeId, SliceId, Slot};
 use mooseng_core::limit;
+use mooseng_meta_store::tree::Tree;
 
 const RECENT_CHANGES_MAX: usize = 32_768;
 

@@ -10,11 +10,11 @@
 use super::recent::FileChange;
 use super::rules;
 use crate::apply::ApplyContext;
-use crate::store::field::keyed_records;
 use crate::{Data, Live, SliceTime, State, fields};
 use mooseng_core::id::SliceId;
 use mooseng_core::namespace::{Answer, NewSlice, Outcome, Refusal, SliceInfo};
 use mooseng_core::probe;
+use mooseng_meta_store::keyed_records;
 
 /// The stored ID of a rewritten slice. Its key is the first ID.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -15,14 +15,14 @@
 //! allocated yet.
 
 use crate::fields;
-use crate::store::field::{Field, keyed_records};
-use crate::store::record::{Reader, Sink, StateRecord};
 use mooseng_core::class::{SLICE_BYTES_MAX, SliceFormat, StorageClass};
 use mooseng_core::cross_checksum::{ContentId, DIGEST_BYTES, SliceDigest};
 use mooseng_core::id::{ServerId, SessionId, SliceId, Slot};
-use mooseng_core::key::WrappedKey;
 use mooseng_core::namespace::SliceInfo;
 use mooseng_core::time::WallTime;
+use mooseng_meta_store::field::Field;
+use mooseng_meta_store::keyed_records;
+use mooseng_meta_store::record::{Reader, Sink, StateRecord};
 use std::time::Duration;
 
 /// Marks the slice that stands for the bytes of a volume in other regions. No commit may have it.
@@ -89,9 +89,6 @@ impl SliceTime {
             .saturating_sub(Duration::from_secs(self.0.into()))
     }
 }
-
-// Keys have a table of their own, so that slices without one take no memory for it.
-keyed_records! { 23 => WrappedKey: SliceId, }
 
 /// A slice that extents refer to. Its key is the ID of its parts, to which [`State::stored_id`](crate::State::stored_id)
 /// leads from an extent.

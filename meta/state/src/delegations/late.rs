@@ -3,13 +3,13 @@
 //!
 //! An id leaves its record when a file gets it, so none is used twice. A file whose id is not here gets a new one.
 
-use crate::store::field::keyed_records;
 use crate::{Delegations, Fact, IntentId, State, fields};
 use mooseng_core::checksum::crc32c;
 use mooseng_core::delegation::{Credit, IdRange, LateTerms};
 use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_core::limit;
 use mooseng_core::namespace::{Name, Op, Refusal};
+use mooseng_meta_store::keyed_records;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Max ended tenures that a group remembers. Dead mounts never come back for theirs.

@@ -5,8 +5,7 @@
 //! parent counts as the cluster's root.
 
 use super::reach::{STEPS_MAX, may_use};
-use crate::store::field::keyed_records;
-use crate::store::subject::subject;
+use crate::subject::subject;
 use crate::{BySlot, Namespace, State, StateTable, Trash, Undo, fields};
 use mooseng_core::export::Export;
 use mooseng_core::history::{Snapshot, SnapshotNumber};
@@ -14,6 +13,7 @@ use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::Access;
 use mooseng_core::time::WallTime;
 use mooseng_core::{limit, plant};
+use mooseng_meta_store::keyed_records;
 
 subject! {
     /// The last move of each directory that a snapshot or the trash knows from before.

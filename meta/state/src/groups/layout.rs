@@ -1,12 +1,12 @@
 //! The root group's table of groups. The groups that the cluster began with need no record. No number is reused.
 
-use crate::store::field::keyed_records;
 use crate::{Layout, Removal, Scalars, State, StateConfig, fields};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::time::WallTime;
 use mooseng_meta_raft::Members;
+use mooseng_meta_store::keyed_records;
 use std::collections::BTreeSet;
 
 /// The highest number of a group. With that many, each has four slots on average.

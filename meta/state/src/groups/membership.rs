@@ -1,9 +1,9 @@
 //! Which group a state belongs to, and which slots it owns.
 
-use crate::store::field::keyed_records;
 use crate::{AllocatedReplica, Layout, Nonce, SlotSet, SmallTable, State, StateConfig, fields};
 use mooseng_core::id::{GroupId, IdKind, InodeId, ReplicaId, SLOTS, ServerId, Slot};
 use mooseng_core::slot_table::{Ownership, SlotTable};
+use mooseng_meta_store::keyed_records;
 use std::sync::Arc;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -3,12 +3,12 @@
 //! A user's name ends with the broker's, as in `reader/anna.sso`. So a broker cannot take the name of another's user.
 
 use super::{Grant, HostRefusal};
-use crate::store::field::keyed_records;
 use crate::{Hosts, State, fields};
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::identity::{Principal, Role, Roles};
 use mooseng_core::plant;
 use mooseng_core::time::WallTime;
+use mooseng_meta_store::keyed_records;
 use mooseng_net::convert::Malformed;
 
 /// Max users of one broker that have a valid certificate.

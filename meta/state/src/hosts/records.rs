@@ -1,12 +1,12 @@
 //! The tables of the CA, tokens, hosts, revoked principals and server numbers.
 
 use crate::fields;
-use crate::store::field::keyed_records;
 use bytes::Bytes;
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{Certificate, Principal};
 use mooseng_core::time::WallTime;
+use mooseng_meta_store::keyed_records;
 
 /// Identifies a joiner across its retries: a hash of its nonce.
 pub(crate) type Joiner = [u8; 16];

@@ -13,12 +13,12 @@
 //! there, whichever server leads.
 
 use super::{AuthorityRecord, HostRefusal, Stage};
-use crate::store::field::keyed_records;
 use crate::{Hosts, State, fields};
 use bytes::Bytes;
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::env::Authority;
 use mooseng_core::identity::{Certificate, CertificateAuthority, IdentityError, MasterKey};
+use mooseng_meta_store::keyed_records;
 use mooseng_net::proto::hosts::Authorities;
 use std::mem::{replace, take};
 

@@ -4,10 +4,10 @@
 use super::{
     FORMAT, HEADER_BYTES, MAGIC, PREAMBLE, RECORD_BYTES_MAX, STAGED, TRAILER, header, supported_level,
 };
-use crate::store::edits::RecordEdit;
 use crate::{Field, Reader, Scalars, State, StateConfig};
 use bytes::Bytes;
 use mooseng_core::level::Level;
+use mooseng_meta_store::edits::RecordEdit;
 use std::sync::Arc;
 
 /// Why an image is refused.

@@ -1,12 +1,12 @@
 //! File locks: one record per locked range, sorted by inode and owner. `apply` decides which locks are
 //! granted; this module stores them and counts them per session.
 
-use crate::store::by_slot::{BySlot, Partitioned};
-use crate::store::field::keyed_records;
-use crate::store::tree::Tree;
 use crate::{Locks, StateTable, fields};
 use mooseng_core::id::{InodeId, SessionId, Slot};
 use mooseng_core::namespace::{FileLock, HeldRange, LockKind, LockOwner, LockRange, set_range};
+use mooseng_meta_store::by_slot::{BySlot, Partitioned};
+use mooseng_meta_store::tree::Tree;
+use mooseng_meta_store::{keyed_records, slot_keys};
 use std::ops::Deref;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -24,6 +24,7 @@ pub struct LockRecord {
     pid: u32,
 }
 
+slot_keys! { LockKey: |key| key.inode.slot(); }
 fields!(closed struct LockKey { inode, session, owner, first });
 fields!(struct LockRecord { last, exclusive, pid });
 keyed_records! { 18 => LockRecord: LockKey where |key, lock| LockRange::new(key.first, lock.last).is_some(), }

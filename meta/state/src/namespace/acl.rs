@@ -1,15 +1,10 @@
 //! ACLs: one record for each. An inode without any has no record, and is never looked up here.
 
-use crate::store::field::keyed_records;
 use crate::{Inode, Namespace};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::permission::WithAcl;
 use mooseng_core::namespace::{Acl, AclKind, AclSummary, FileKind, Refusal};
 use std::ops::Deref;
-
-// The record of an access ACL has the mode 0. The entries for the owner, the mask and the others are the inode's
-// mode, so a chmod changes no record.
-keyed_records! { 100 => Acl: (InodeId, AclKind), }
 
 /// An inode with its access ACL, which is all that a permission check needs.
 #[derive(Clone, Copy)]

@@ -8,10 +8,10 @@
 //! One index serves both lookups, by hash, and listings, in cookie order. An entry keeps its cookie as long
 //! as it exists, so a listing that resumes after a cookie neither skips nor repeats it. No cookie is 0.
 
-use crate::store::field::keyed_records;
 use crate::{Field, Reader, Sink, fields};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{FileKind, Name};
+use mooseng_meta_store::{keyed_records, slot_keys};
 use std::ops::RangeInclusive;
 
 const COOKIE_BITS: u32 = 63;
@@ -81,6 +81,7 @@ impl EntryRecord {
     }
 }
 
+slot_keys! { EntryKey: |key| key.directory.slot(); }
 fields!(closed struct EntryKey { directory, cookie } where |key| key.cookie != 0 && key.cookie >> COOKIE_BITS == 0);
 keyed_records! { 2 => EntryRecord: EntryKey, }
 

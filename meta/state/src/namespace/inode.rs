@@ -1,7 +1,6 @@
 //! The in-memory inode: 80 bytes plus an 8-byte id.
 
 use crate::Field;
-use crate::store::record::{Reader, Sink, StateRecord};
 use mooseng_core::class::FileClass;
 use mooseng_core::history::{Retention, SnapshotNumber};
 use mooseng_core::id::InodeId;
@@ -10,6 +9,7 @@ use mooseng_core::namespace::rules::effects::MODE_MASK;
 use mooseng_core::namespace::{AclSummary, Attr, FileKind, InodeFlags, Permissions, Target};
 use mooseng_core::plant;
 use mooseng_core::time::WallTime;
+use mooseng_meta_store::record::{Reader, Sink, StateRecord};
 
 /// Bits of a packed storage class.
 const CLASS_BITS: u32 = 12;

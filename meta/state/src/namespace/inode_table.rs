@@ -1,12 +1,12 @@
 //! The table of inodes. It sums them by owner at each change, so no rule has to know of that.
 
-use crate::store::by_slot::{BySlot, Partitioned, SlotSums, Summand};
-use crate::store::tracked::{OldValues, Tracked};
-use crate::store::tree::Tree;
 use crate::{Inode, Keyed, StateTable};
 use mooseng_core::id::{InodeId, Slot};
 use mooseng_core::owner::{Owner, OwnerUse};
 use mooseng_core::plant;
+use mooseng_meta_store::by_slot::{BySlot, Partitioned, SlotSums, Summand};
+use mooseng_meta_store::tracked::{OldValues, Tracked};
+use mooseng_meta_store::tree::Tree;
 use std::ops::Deref;
 
 pub(crate) type OwnerSums = SlotSums<Owner, OwnerUse>;
@@ -155,15 +155,5 @@ impl Partitioned for InodeTable {
 
     fn replace(&mut self, slot: Slot, partition: StateTable<Inode>) -> StateTable<Inode> {
         self.table.replace(slot, partition)
-    }
-}
-
-impl Summand for OwnerUse {
-    fn plus(self, other: Self) -> Self {
-        Self { bytes: self.bytes.wrapping_add(other.bytes), inodes: self.inodes.wrapping_add(other.inodes) }
-    }
-
-    fn minus(self, other: Self) -> Self {
-        Self { bytes: self.bytes.wrapping_sub(other.bytes), inodes: self.inodes.wrapping_sub(other.inodes) }
     }
 }

@@ -1,11 +1,11 @@
 //! Reads inodes and entries.
 
-use crate::store::summary::Summary;
 use crate::{Counter, EntryKey, EntryRecord, Inode, InodeWithAcl, Namespace, Xattr, XattrKey};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, FileKind, Refusal};
 use mooseng_core::owner::{Owner, OwnerUse};
 use mooseng_core::plant;
+use mooseng_meta_store::summary::Summary;
 
 impl Namespace {
     /// Unlinked inodes that are not collected yet, starting after `after`.

@@ -1,9 +1,9 @@
 //! Orphans: unlinked inodes that a client may still have open. Only the leader tracks open files, so it
 //! decides when to collect an orphan.
 
-use crate::store::field::keyed_records;
 use crate::{State, fields};
 use mooseng_core::id::InodeId;
+use mooseng_meta_store::keyed_records;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Orphan;

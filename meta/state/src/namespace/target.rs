@@ -1,9 +1,9 @@
 //! Symlink targets. Symlinks are rare, so a separate table keeps inodes small.
 
 use crate::fields;
-use crate::store::field::keyed_records;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Refusal, Target};
+use mooseng_meta_store::keyed_records;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct SymlinkTarget(Box<[u8]>);

@@ -1,7 +1,5 @@
 //! How the layers above change the namespace. These methods apply no rule, and count nothing in totals.
 
-use crate::store::by_slot::{BySlot, SlotKey};
-use crate::store::tracked::OldValues;
 use crate::{
     Counter, EntryKey, EntryRecord, Fact, Inode, Keyed, Namespace, Orphan, StateRecord, StateTable,
     SymlinkTarget, Xattr, XattrKey,
@@ -9,6 +7,8 @@ use crate::{
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Acl, AclKind, FileKind};
 use mooseng_core::owner::{Owner, OwnerUse};
+use mooseng_meta_store::by_slot::{BySlot, SlotKey};
+use mooseng_meta_store::tracked::OldValues;
 
 /// What one command has replaced.
 pub(crate) struct Replaced {

@@ -1,12 +1,12 @@
 //! Extended attributes: one record for each, in the order of inodes and names.
 
-use crate::store::field::keyed_records;
 use crate::{Namespace, State, fields};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::effects::{XATTR_FREE_BYTES, charged_kib, check_xattr};
 use mooseng_core::namespace::{Acl, Op, Refusal, XATTR_VALUE_BYTES_MAX, XattrMode, XattrName};
 use mooseng_core::plant;
 use mooseng_core::time::WallTime;
+use mooseng_meta_store::{keyed_records, slot_keys};
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct XattrKey {
@@ -32,6 +32,7 @@ impl XattrKey {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Xattr(pub(crate) Box<[u8]>);
 
+slot_keys! { XattrKey: |key| key.inode.slot(); }
 fields!(closed struct XattrKey { inode, name }
     where |key| XattrName::new(key.name.to_vec()).is_ok_and(|name| name.acl_kind().is_none()));
 fields!(struct Xattr { 0 } where |value| value.0.len() <= XATTR_VALUE_BYTES_MAX);

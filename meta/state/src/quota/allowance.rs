@@ -13,11 +13,11 @@
 use super::amount::Resources;
 use super::ceiling::Ceiling;
 use super::totals::with_ancestors;
-use crate::store::field::keyed_records;
 use crate::{Amount, Hierarchy, Quotas, State, fields, hierarchy};
 use mooseng_core::id::InodeId;
 use mooseng_core::time::WallTime;
 use mooseng_core::{limit, plant, probe};
+use mooseng_meta_store::keyed_records;
 use std::collections::BTreeSet;
 
 /// Max claims in a shortage. The change finds the others at its next attempt.

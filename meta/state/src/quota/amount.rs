@@ -1,8 +1,8 @@
 //! The quantities that totals and quotas add up. Sums wrap, so no message can cause an overflow.
 
-use crate::store::record::{Reader, Sink};
 use crate::{Field, Inode};
 use mooseng_core::id::{IdKind, InodeId};
+use mooseng_meta_store::record::{Reader, Sink};
 use std::ops::{Add, Neg, Sub};
 
 /// Bits of the byte that says which parts of an [`Amount`] follow.

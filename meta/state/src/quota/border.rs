@@ -14,11 +14,11 @@ use super::allowance::{Allowance, Purpose};
 use super::ceiling::Ceiling;
 use super::{Claim, Restrictions, Shortage};
 use crate::command::{CommandKind, GroupCommand};
-use crate::store::field::keyed_records;
 use crate::{Amount, Field, Hierarchy, Quotas, State, fields, hierarchy};
 use mooseng_core::id::{GroupId, InodeId, SLOTS, Slot};
 use mooseng_core::time::WallTime;
 use mooseng_core::{limit, plant, probe};
+use mooseng_meta_store::keyed_records;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Max directories in a batch. It bounds the size of a receipt.

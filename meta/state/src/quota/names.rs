@@ -2,14 +2,14 @@
 //! group they are, so that its growth finds them.
 
 use super::totals::count_step;
-use crate::store::field::keyed_records;
-use crate::store::tracked::OldValues;
 use crate::{Amount, EntryKey, EntryRecord, Inode, Namespace, Quotas, State, fields, hierarchy};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::RenameMode;
 use mooseng_core::namespace::rules::links::NameChange;
 use mooseng_core::namespace::{FileKind, Name};
 use mooseng_core::plant;
+use mooseng_meta_store::keyed_records;
+use mooseng_meta_store::tracked::OldValues;
 
 /// How many names a file has in a directory, besides the one that its inode points to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

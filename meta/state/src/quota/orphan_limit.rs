@@ -2,10 +2,10 @@
 //! that were free at its last name limit its size, and the leader counts it while it is open.
 
 use super::amount::Resources;
-use crate::store::field::keyed_records;
 use crate::{Claim, Hierarchy, Quotas, Scalars, Shortage, State, fields, hierarchy};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AttrChange, FileExtent, Op, Refusal};
+use mooseng_meta_store::keyed_records;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -3,12 +3,12 @@
 //! That directory may be removed first. It then keeps its total and its parent, so differences still reach the quotas
 //! above. Each total is an upper bound (see `allowance`). So once it is zero, no orphan is left there in any group.
 
-use crate::store::field::keyed_records;
 use crate::{Amount, Inode, Quotas, State, fields, hierarchy};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::probe;
 use mooseng_core::time::WallTime;
+use mooseng_meta_store::keyed_records;
 
 /// A removed directory whose total is not zero yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

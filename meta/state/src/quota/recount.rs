@@ -1,8 +1,8 @@
 //! Carries the new size of a file with hard links to the totals of its directories, a few names per command.
 
-use crate::store::field::keyed_records;
 use crate::{Amount, Hierarchy, Inode, Namespace, Quotas, fields};
 use mooseng_core::id::InodeId;
+use mooseng_meta_store::keyed_records;
 
 /// Max directories in which one command recounts a file, besides that of its first name.
 const RECOUNTED_MAX: usize = 64;

@@ -9,12 +9,12 @@
 //! when a directory or a slot moves. Only totals belong to slots.
 
 use super::amount::saturated;
-use crate::store::field::keyed_records;
 use crate::volumes::is_root;
 use crate::{Amount, Hierarchy, Inode, Namespace, Quotas, State, fields, hierarchy};
 use mooseng_core::id::{IdKind, InodeId, Slot};
 use mooseng_core::namespace::Totals;
 use mooseng_core::{limit, plant};
+use mooseng_meta_store::keyed_records;
 use std::collections::BTreeMap;
 
 /// Max directories with unpropagated amounts before a command moves this many up one level.

@@ -5,10 +5,10 @@
 //! have cached, but never in a result. Only a change of the places above a directory clears the caches.
 
 use super::totals::with_ancestors;
-use crate::store::tree::Tree;
 use crate::{Amount, Hierarchy, Quotas, State, hierarchy};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::links::NameChange;
+use mooseng_meta_store::tree::Tree;
 use std::collections::BTreeMap;
 
 /// An amount for the nearest place, if there is one.

@@ -2,9 +2,9 @@
 //!
 //! So an allowance below no quota needs no renewal, and a cluster that has never had a quota needs no allowances.
 
-use crate::store::field::keyed_records;
 use crate::{Layout, Quotas, Scalars, fields};
 use mooseng_core::id::GroupId;
+use mooseng_meta_store::keyed_records;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct QuotaVersion {

@@ -1,12 +1,12 @@
 //! The small records: sessions, cached replies, id counters, and allocated replica ids.
 
 use crate::exports::owner_of;
-use crate::store::field::keyed_records;
 use crate::{Sessions, fields};
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::delegation::BatchAnswer;
 use mooseng_core::id::{ReplicaId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::namespace::{Answer, Attr, Outcome, Refusal};
+use mooseng_meta_store::keyed_records;
 
 /// A random value chosen by the caller, by which a retry is recognized.
 pub type Nonce = [u8; 16];

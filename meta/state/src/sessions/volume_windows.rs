@@ -1,8 +1,8 @@
 //! A session's window of sequence numbers for each volume. Like the cached replies, it stays in its group.
 
-use crate::store::field::keyed_records;
 use crate::{AnswerKey, Sessions, State, fields};
 use mooseng_core::id::{SessionId, Slot, VolumeId};
+use mooseng_meta_store::keyed_records;
 use mooseng_net::convert::volume_of_sequence;
 use mooseng_volume::Position;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,7 @@
 //! The records that two groups keep of a slot move. [`crate::slots`] describes the protocol.
 
-use crate::store::field::keyed_records;
 use mooseng_core::level::Level;
+use mooseng_meta_store::keyed_records;
 
 use crate::undo::Numbers;
 use crate::{Layout, Moves, SlotSet, State, fields};
@@ -78,7 +78,6 @@ fields!(struct Arrival { index, is_open, pieces, hash, rest });
 fields!(struct Balancing { 0 });
 
 keyed_records! {
-    130 => Ownership: Slot,
     131 => Departure: GroupId,
     132 => Arrival: GroupId,
     134 => Balancing: GroupId,

@@ -1,8 +1,8 @@
 //! Cuts the edits of a slot move into pieces that fit into log entries. A piece may end within an edit.
 
-use crate::store::edits::RecordEdits;
 use crate::{Field, SlotRecords};
 use bytes::Bytes;
+use mooseng_meta_store::edits::RecordEdits;
 
 /// Encodes each piece on demand, so its memory does not grow with the slots.
 pub struct EditPieces {

@@ -3,15 +3,13 @@
 //! Neither visits the files of a slot. They visit only what sessions have under way there, which has limits of its own:
 //! locks, pending slices and inline slices.
 
-use crate::store::by_slot::Partitioned;
-use crate::store::summary::Summary;
-use crate::{SlotRecords, State, sessions, volumes};
-use mooseng_core::id::{SessionId, Slot};
+use crate::{SlotRecords, SlotSet, State, sessions, volumes};
+use mooseng_core::id::SessionId;
 use mooseng_core::owner::OwnerUse;
 use mooseng_core::plant;
+use mooseng_meta_store::by_slot::Partitioned;
+use mooseng_meta_store::summary::Summary;
 use std::collections::BTreeSet;
-
-pub type SlotSet = BTreeSet<Slot>;
 
 /// The highest counter in the ID of an inode or a slice.
 pub const COUNTER_MAX: u64 = (1 << 44) - 1;

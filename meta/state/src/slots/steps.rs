@@ -1,13 +1,13 @@
 //! Applies the log entries of a slot move. Each may arrive late or twice.
 
 use crate::command::{Reply, SlotCommand};
-use crate::store::edits::RecordEdit;
 use crate::{Arrival, Balancing, Departure, Field, MoveId, MoveOutcome, Reader, State, hierarchy};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, SessionId, Slot};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::plant;
 use mooseng_core::slot_table::Ownership;
+use mooseng_meta_store::edits::RecordEdit;
 use std::sync::Arc;
 
 /// No edit is this long, so a longer rest of a piece is malformed.

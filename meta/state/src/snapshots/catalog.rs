@@ -1,7 +1,5 @@
 //! The *catalog*: the snapshots of a cluster, with those in volumes. Only the root group has it.
 
-use crate::store::field::keyed_records;
-use crate::store::tree::Tree;
 use crate::{Layout, Snapshots, fields};
 use bytes::Bytes;
 use mooseng_core::history::{Snapshot, SnapshotNumber};
@@ -9,6 +7,8 @@ use mooseng_core::id::{GroupId, InodeId, VolumeId};
 use mooseng_core::namespace::Name;
 use mooseng_core::plant;
 use mooseng_core::time::WallTime;
+use mooseng_meta_store::keyed_records;
+use mooseng_meta_store::tree::Tree;
 use std::cmp::Reverse;
 
 pub const ROOT_SNAPSHOTS_MAX: usize = 1_024;

@@ -1,7 +1,6 @@
 //! The schedules in the catalog. Only the entry that commits a scheduled snapshot prunes the older ones.
 
 use super::{SnapshotRecord, SnapshotRequest};
-use crate::store::field::keyed_records;
 use crate::{Snapshots, fields};
 use bytes::Bytes;
 use mooseng_core::history::SnapshotNumber;
@@ -10,6 +9,7 @@ use mooseng_core::namespace::Refusal;
 use mooseng_core::probe;
 use mooseng_core::schedule::{Schedule, scheduled_name};
 use mooseng_core::time::WallTime;
+use mooseng_meta_store::keyed_records;
 
 pub const SCHEDULES_MAX: usize = 1_024;
 /// A snapshot that is this late is *missed*.

@@ -2,7 +2,6 @@
 //! with an effect, until the participant has applied it. An intent without a record changes nothing.
 
 use crate::data::loans::LoanSerial;
-use crate::store::field::keyed_records;
 use crate::volumes::is_root;
 use crate::{
     EntryKey, EntryRecord, Inode, IntentId, Item, Keyed, State, StateTable, TransactionId, Transactions,
@@ -13,6 +12,7 @@ use mooseng_core::namespace::Acl;
 use mooseng_core::namespace::rules::links::{DIRECTORY_LINKS_MIN, NameChange};
 use mooseng_core::probe;
 use mooseng_core::time::WallTime;
+use mooseng_meta_store::keyed_records;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CommitRecord {

@@ -1,7 +1,7 @@
 //! Intents: the locks that a participant has logged for a transaction of another group, and what they block.
 
-use crate::store::field::keyed_records;
 use mooseng_core::history::View;
+use mooseng_meta_store::keyed_records;
 
 use crate::{Layout, SlotSet, State, Transactions, fields, hierarchy};
 use mooseng_core::id::{GroupId, IdKind, InodeId, SliceId, Slot};

@@ -1,9 +1,9 @@
 //! The invariants of the trash. A removed name needs neither its inode nor its directory.
 
 use super::records::bucket;
-use crate::store::tree::Tree;
 use crate::{BySlot, Inode, State};
 use mooseng_core::id::{IdKind, Slot};
+use mooseng_meta_store::tree::Tree;
 
 impl State {
     pub(crate) fn check_trash(&self) -> Result<(), String> {

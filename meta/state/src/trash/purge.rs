@@ -4,12 +4,12 @@ use super::query::PAGE_RECORDS_MAX;
 use super::{TrashItem, TrashKey};
 use crate::apply::ApplyContext;
 use crate::namespace::unlink;
-use crate::store::field::keyed_records;
 use crate::{EntryKey, State, Trash, fields};
 use mooseng_core::id::{InodeId, Slot};
 use mooseng_core::namespace::{Answer, Outcome, Refusal};
 use mooseng_core::plant;
 use mooseng_core::time::WallTime;
+use mooseng_meta_store::keyed_records;
 use std::ops::Range;
 
 /// Max records that one command names.

@@ -3,12 +3,12 @@
 //! A slot's *queues* are sorted by expiry. A second, small index has the head of each, so no search visits all owners.
 
 use super::{RemovedName, TrashedInode};
-use crate::store::by_slot::summand;
-use crate::store::tree::Tree;
 use crate::{Data, EntryKey, Namespace, State, Trash, fields};
 use mooseng_core::age::ClockHistory;
 use mooseng_core::id::{IdKind, InodeId, Slot};
 use mooseng_core::time::WallTime;
+use mooseng_meta_store::summand;
+use mooseng_meta_store::tree::Tree;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 

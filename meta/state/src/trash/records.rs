@@ -8,12 +8,12 @@
 //! So the files of one name are adjacent, with the newest first.
 
 use crate::namespace::entry;
-use crate::store::field::keyed_records;
 use crate::{EntryKey, EntryRecord, Inode, Keyed, Xattr, fields};
 use mooseng_core::history::name_stem;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Acl;
 use mooseng_core::time::WallTime;
+use mooseng_meta_store::keyed_records;
 use std::ops::RangeInclusive;
 
 const HASH_BITS: u32 = 31;

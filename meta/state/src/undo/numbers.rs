@@ -1,9 +1,9 @@
 //! The numbers that apply to an inode. Its *scope* has them: its volume, or else its group, which is written `None`.
 
-use crate::store::field::keyed_records;
 use crate::{Field, Reader, Sink, State, StateRecord, Undo, fields};
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{InodeId, Slot, VolumeId};
+use mooseng_meta_store::keyed_records;
 use std::collections::BTreeSet;
 
 /// Neither number ever falls.

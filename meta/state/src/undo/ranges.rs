@@ -3,12 +3,12 @@
 //! An undo file has no inode, so no client can name it. Only workers reach it, with grants and compactions.
 
 use super::{UndoKey, UndoRecord, Verdict};
-use crate::store::field::keyed_records;
 use crate::{COUNTER_MAX, State, Undo, fields};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Attr, FileExtent, NewSlice};
 use mooseng_core::random::mix;
 use mooseng_core::{plant, probe};
+use mooseng_meta_store::keyed_records;
 use std::ops::Range;
 
 /// No federation has a region with this number.

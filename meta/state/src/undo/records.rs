@@ -1,11 +1,12 @@
 //! The table of undo records, with its index by verdict and its totals.
 
-use crate::store::by_slot::{BySlot, SlotKey, SlotSums, Summand, summand};
-use crate::store::field::keyed_records;
-use crate::store::tree::Tree;
 use crate::{Inode, Keyed, Undo, fields};
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{InodeId, Slot, VolumeId};
+use mooseng_meta_store::by_slot::{BySlot, SlotKey, SlotSums, Summand};
+use mooseng_meta_store::keyed_records;
+use mooseng_meta_store::tree::Tree;
+use mooseng_meta_store::{slot_keys, summand};
 use std::cmp::{Ordering, Reverse};
 
 /// The records of an inode are ordered from the newest to the oldest.
@@ -82,11 +83,7 @@ impl PartialOrd for UndoKey {
     }
 }
 
-impl SlotKey for UndoKey {
-    fn slot(&self) -> Slot {
-        self.inode.slot()
-    }
-}
+slot_keys! { UndoKey: |key| key.inode.slot(); }
 
 impl Ord for Verdict {
     fn cmp(&self, other: &Self) -> Ordering {

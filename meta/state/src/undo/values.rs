@@ -2,9 +2,6 @@
 
 use super::UndoKey;
 use crate::quota::names::FurtherNames;
-use crate::store::by_slot::SlotKey;
-use crate::store::field::keyed_records;
-use crate::store::tracked::{OldValues, Tracked};
 use crate::{
     EntryKey, EntryRecord, Field, Reader, Sink, State, StateRecord, SymlinkTarget, Undo, Xattr, XattrKey,
     fields,
@@ -12,6 +9,9 @@ use crate::{
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Acl, AclKind};
 use mooseng_core::{plant, probe};
+use mooseng_meta_store::by_slot::SlotKey;
+use mooseng_meta_store::keyed_records;
+use mooseng_meta_store::tracked::{OldValues, Tracked};
 use std::collections::BTreeMap;
 
 /// Names a value of an inode. The keys of each table keep their order.

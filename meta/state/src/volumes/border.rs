@@ -3,13 +3,13 @@
 use super::Volume;
 use super::records::{Number, Table};
 use crate::namespace::plan::{EntryChange, Planned};
-use crate::store::by_slot::Partitioned;
 use crate::{EntryKey, Inode, SlotSet, State, StateTable};
 use mooseng_core::history::View;
 use mooseng_core::id::{InodeId, SessionId, Slot, VolumeId};
 use mooseng_core::namespace::{Answer, FileKind, Name, Op, Refusal};
 use mooseng_core::plant;
 use mooseng_meta_regions::Member;
+use mooseng_meta_store::by_slot::Partitioned;
 use mooseng_volume::Phase;
 
 /// Refuses a rename, a link or a copy that would cross the border of a volume.

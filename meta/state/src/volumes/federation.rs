@@ -2,11 +2,11 @@
 
 use super::records::PART_BYTES;
 use crate::command::Reply;
-use crate::store::field::keyed_records;
 use crate::{Field, Layout, SmallTable, Volumes, fields};
 use bytes::Bytes;
 use mooseng_core::id::GroupId;
 use mooseng_core::time::WallTime;
+use mooseng_meta_store::keyed_records;
 use mooseng_volume::{Federation, FederationCommand, VolumeError};
 use std::sync::Arc;
 

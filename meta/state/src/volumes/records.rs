@@ -11,10 +11,10 @@
 
 use super::key::RecordKey;
 use super::{View, Volume};
-use crate::store::field::keyed_records;
 use crate::{Field, fields};
 use bytes::Bytes;
 use mooseng_core::id::Slot;
+use mooseng_meta_store::keyed_records;
 use mooseng_volume::{Records, RecordsMut};
 use std::ops::Range;
 

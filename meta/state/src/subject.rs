@@ -1,11 +1,12 @@
 //! Generates a *subject* from one list of its tables. Only the subject's own folder can write them.
 
-use super::edits::{RecordEdit, RecordEdits};
-use super::record::Reader;
-use super::summary::Summary;
-use super::tables::TableVisitor;
-use crate::{SlotSet, State};
+pub(crate) mod subjects;
+pub(crate) mod tables;
+
+use crate::{Reader, SlotSet, State, TableVisitor};
 use mooseng_core::id::Slot;
+use mooseng_meta_store::edits::{RecordEdit, RecordEdits};
+use mooseng_meta_store::summary::Summary;
 
 /// What hashes, images and checks need of all tables of a subject.
 pub(crate) trait Subject: 'static {
@@ -107,10 +108,10 @@ macro_rules! subject {
     (@subject $name:ident { $($table:ident: $type:ty,)* } { $($index:ident,)* } { $($number:literal,)* }) => {
         #[allow(unused_imports, reason = "the kinds of tables differ")]
         const _: () = {
-            use $crate::store::by_slot::Partition as _;
+            use mooseng_meta_store::by_slot::Partition as _;
             use $crate::{Reader, State, StateRecord, Table, TableVisitor};
 
-            impl $crate::store::subject::Subject for $name {
+            impl $crate::subject::Subject for $name {
                 const NUMBERS: &[u8] = &[$(<$type as Table>::Record::TABLE,)* $($number,)*];
 
                 fn footprint(&self) -> usize {
@@ -161,9 +162,9 @@ macro_rules! subject {
     ) => {
         #[allow(unused_variables, reason = "a subject may have no index")]
         const _: () = {
-            use $crate::store::by_slot::{BySlot, Partitioned};
-            use $crate::store::edits::{Editable, RecordEdit, RecordEdits, edits};
-            use $crate::store::summary::Summary;
+            use mooseng_meta_store::by_slot::{BySlot, Partitioned};
+            use mooseng_meta_store::edits::{Editable, RecordEdit, RecordEdits, edits};
+            use mooseng_meta_store::summary::Summary;
             use $crate::{SlotSet, StateRecord};
             use mooseng_core::id::Slot;
 
@@ -172,7 +173,7 @@ macro_rules! subject {
                 $(pub(crate) $field: BySlot<<$type as Partitioned>::Partition>,)*
             }
 
-            impl $crate::store::subject::SlotSubject for $name {
+            impl $crate::subject::SlotSubject for $name {
                 type Slots = Slots;
 
                 fn slot_tables_summary(&self, slot: Option<Slot>) -> Summary {

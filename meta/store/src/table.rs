@@ -30,7 +30,7 @@ impl<R: StateRecord> Deref for StateTable<R> {
 
 impl<R: StateRecord> StateTable<R> {
     /// Like [`Tree::iter_from`]. `None` starts at the first record.
-    pub(crate) fn iter_starting(&self, key: Option<&R::Key>) -> Walk<'_, R::Key, R> {
+    pub fn iter_starting(&self, key: Option<&R::Key>) -> Walk<'_, R::Key, R> {
         key.map_or_else(|| self.iter(), |key| self.iter_from(key))
     }
 
@@ -49,7 +49,7 @@ impl<R: StateRecord> StateTable<R> {
         Some(before)
     }
 
-    pub(crate) fn into_tree(self) -> Tree<R::Key, R> {
+    pub fn into_tree(self) -> Tree<R::Key, R> {
         self.tree
     }
 
@@ -72,7 +72,7 @@ impl<R: StateRecord> StateTable<R> {
     }
 
     /// Updates a record's derived fields, which are not hashed.
-    pub(crate) fn change_derived<T>(&mut self, key: &R::Key, change: impl FnOnce(&mut R) -> T) -> Option<T> {
+    pub fn change_derived<T>(&mut self, key: &R::Key, change: impl FnOnce(&mut R) -> T) -> Option<T> {
         self.tree.get_mut(key).map(change)
     }
 

@@ -1,13 +1,15 @@
 //! A table that can list what a command has replaced. So no rule has to know of snapshots.
 
 use super::by_slot::{BySlot, Partitioned, SlotKey};
+use super::field::Keyed;
+use super::record::StateRecord;
+use super::table::StateTable;
 use super::tree::Tree;
-use crate::{Keyed, StateRecord, StateTable};
 use mooseng_core::id::Slot;
 use std::ops::Deref;
 
 /// The value that each changed key had first. `None` means that it was absent.
-pub(crate) type OldValues<R> = Tree<<R as StateRecord>::Key, Option<R>>;
+pub type OldValues<R> = Tree<<R as StateRecord>::Key, Option<R>>;
 
 #[derive(Clone)]
 pub struct Tracked<R: StateRecord> {
@@ -36,7 +38,7 @@ impl<R: StateRecord<Key: SlotKey>> Tracked<R> {
         self.table.insert(key, record)
     }
 
-    pub(crate) fn insert_keyed(&mut self, keyed: &Keyed<R>) {
+    pub fn insert_keyed(&mut self, keyed: &Keyed<R>) {
         self.insert(keyed.key.clone(), keyed.record.clone());
     }
 
@@ -52,24 +54,24 @@ impl<R: StateRecord<Key: SlotKey>> Tracked<R> {
     }
 
     /// For changes that no snapshot can see.
-    pub(crate) fn untracked(&mut self) -> &mut BySlot<StateTable<R>> {
+    pub fn untracked(&mut self) -> &mut BySlot<StateTable<R>> {
         &mut self.table
     }
 
-    pub(crate) fn begin_tracking(&mut self) {
+    pub fn begin_tracking(&mut self) {
         self.old.get_or_insert_default();
     }
 
-    pub(crate) fn is_tracking(&self) -> bool {
+    pub fn is_tracking(&self) -> bool {
         self.old.is_some()
     }
 
-    pub(crate) fn end_tracking(&mut self) -> OldValues<R> {
+    pub fn end_tracking(&mut self) -> OldValues<R> {
         self.old.take().unwrap_or_default()
     }
 
     /// The record as it was when the tracking began.
-    pub(crate) fn old_value(&self, key: &R::Key) -> Option<&R> {
+    pub fn old_value(&self, key: &R::Key) -> Option<&R> {
         match self.old.as_ref().and_then(|old| old.get(key)) {
             Some(old) => old.as_ref(),
             None => self.table.get(key),

@@ -17,7 +17,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    pub(crate) fn of<R: StateRecord>(key: &R::Key, record: &R) -> Self {
+    pub fn of<R: StateRecord>(key: &R::Key, record: &R) -> Self {
         assert!(R::TABLE != 0, "0 is reserved for the configuration and scalars");
         let mut digest = Digest::new(R::TABLE);
         record.put(key, &mut digest);

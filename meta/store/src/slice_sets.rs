@@ -1,8 +1,8 @@
 //! Sets of slices, one under each key, as sparse bitmaps. A slot's IDs are consecutive, so a set with many of them
 //! takes a few bits per slice, and any set at most one entry per slice.
 
-use crate::store::tree::Tree;
-use crate::{Field, Reader, Sink};
+use crate::tree::Tree;
+use mooseng_core::codec::{Field, Reader, Sink};
 use mooseng_core::id::SliceId;
 use std::fmt;
 use std::num::NonZeroU64;

@@ -1,11 +1,12 @@
 //! Sums that are kept for each slot and for the whole group, so that a move need not count a slot's records.
 
 use super::{BySlot, Partitioned};
-use crate::store::tree::Tree;
+use crate::tree::Tree;
 use mooseng_core::id::Slot;
+use mooseng_core::owner::OwnerUse;
 
 /// A value whose default is zero. Sums wrap around, so they do not depend on the order of their terms.
-pub(crate) trait Summand: Copy + Default + PartialEq {
+pub trait Summand: Copy + Default + PartialEq {
     fn plus(self, other: Self) -> Self;
     fn minus(self, other: Self) -> Self;
 }
@@ -20,10 +21,21 @@ impl Summand for u64 {
     }
 }
 
+impl Summand for OwnerUse {
+    fn plus(self, other: Self) -> Self {
+        Self { bytes: self.bytes.wrapping_add(other.bytes), inodes: self.inodes.wrapping_add(other.inodes) }
+    }
+
+    fn minus(self, other: Self) -> Self {
+        Self { bytes: self.bytes.wrapping_sub(other.bytes), inodes: self.inodes.wrapping_sub(other.inodes) }
+    }
+}
+
 /// Implements [`Summand`] for a struct, field by field.
+#[macro_export]
 macro_rules! summand {
     ($name:ty { $($field:ident),* }) => {
-        impl $crate::store::by_slot::Summand for $name {
+        impl $crate::by_slot::Summand for $name {
             fn plus(self, other: Self) -> Self {
                 Self { $($field: self.$field.plus(other.$field)),* }
             }
@@ -34,42 +46,41 @@ macro_rules! summand {
         }
     };
 }
-pub(crate) use summand;
 
 /// One sum for each key. Zeros are not stored.
 #[derive(Clone, Default)]
-pub(crate) struct SlotSums<K, V> {
+pub struct SlotSums<K, V> {
     by_slot: BySlot<Tree<K, V>>,
     totals: Tree<K, V>,
 }
 
 impl<K: Ord + Copy, V: Summand> SlotSums<K, V> {
-    pub(crate) fn total(&self, key: &K) -> V {
+    pub fn total(&self, key: &K) -> V {
         self.totals.get(key).copied().unwrap_or_default()
     }
 
-    pub(crate) fn totals(&self) -> impl Iterator<Item = (&K, &V)> {
+    pub fn totals(&self) -> impl Iterator<Item = (&K, &V)> {
         self.totals.iter()
     }
 
-    pub(crate) fn totals_from(&self, first: K) -> impl Iterator<Item = (&K, &V)> {
+    pub fn totals_from(&self, first: K) -> impl Iterator<Item = (&K, &V)> {
         self.totals.iter_from(&first)
     }
 
-    pub(crate) fn first_key_from(&self, key: &K) -> Option<K> {
+    pub fn first_key_from(&self, key: &K) -> Option<K> {
         self.totals.first_from(key).map(|(key, _)| *key)
     }
 
-    pub(crate) fn of(&self, slot: Slot, key: &K) -> V {
+    pub fn of(&self, slot: Slot, key: &K) -> V {
         self.by_slot.partition(slot).and_then(|sums| sums.get(key)).copied().unwrap_or_default()
     }
 
-    pub(crate) fn add(&mut self, slot: Slot, key: K, value: V) {
+    pub fn add(&mut self, slot: Slot, key: K, value: V) {
         self.by_slot.edit(slot, |sums| add(sums, key, value));
         add(&mut self.totals, key, value);
     }
 
-    pub(crate) fn subtract(&mut self, slot: Slot, key: K, value: V) {
+    pub fn subtract(&mut self, slot: Slot, key: K, value: V) {
         self.add(slot, key, V::default().minus(value));
     }
 
@@ -78,7 +89,7 @@ impl<K: Ord + Copy, V: Summand> SlotSums<K, V> {
         partitions.flat_map(|(slot, sums)| sums.iter().map(move |(key, value)| (slot, *key, *value)))
     }
 
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), String> {
         let mut totals = Tree::default();
         self.terms().for_each(|(_, key, value)| add(&mut totals, key, value));
         if !totals.iter().eq(self.totals()) {
@@ -87,7 +98,7 @@ impl<K: Ord + Copy, V: Summand> SlotSums<K, V> {
         self.by_slot.check()
     }
 
-    pub(crate) fn footprint(&self) -> usize {
+    pub fn footprint(&self) -> usize {
         self.by_slot.footprint() + self.totals.footprint()
     }
 }

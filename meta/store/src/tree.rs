@@ -20,7 +20,7 @@ use mooseng_core::visits;
 use node::{Inserted, TreeNode};
 use slots::Slots;
 
-pub(crate) use walk::Walk;
+pub use walk::Walk;
 
 /// An ordered map that is cloned in constant time. `LEAF` is the max pairs per leaf, `FAN` the max children
 /// per branch.

@@ -1,28 +1,31 @@
 //! The edits that turn one version of a table or an index into another. Unlike images, they include derived values.
 
-use super::by_slot::{BySlot, Partition, SlotKey};
+use super::by_slot::{BySlot, Partition, SlotKey, SlotSet};
+use super::record::{Reader, StateRecord};
+use super::table::StateTable;
 use super::tree::Tree;
-use crate::{Field, Reader, SlotSet, StateRecord, StateTable, fields};
 use bytes::Bytes;
+use mooseng_core::codec::Field;
+use mooseng_core::fields;
 use mooseng_core::id::Slot;
 
 /// Adds, replaces or removes one record.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct RecordEdit {
+pub struct RecordEdit {
     /// The number of the table or index.
-    pub(crate) table: u8,
-    pub(crate) slot: Slot,
-    pub(crate) is_removal: bool,
+    pub table: u8,
+    pub slot: Slot,
+    pub is_removal: bool,
     record: Bytes,
 }
 
 fields!(closed struct RecordEdit { table, slot, is_removal, record });
 
 /// Computes each edit on demand, from clones of the two versions.
-pub(crate) type RecordEdits = Box<dyn Iterator<Item = RecordEdit> + Send + Sync>;
+pub type RecordEdits = Box<dyn Iterator<Item = RecordEdit> + Send + Sync>;
 
 /// A partition that can be sent to another group.
-pub(crate) trait Editable: Partition + Send + Sync + 'static {
+pub trait Editable: Partition + Send + Sync + 'static {
     type Key: Ord + Send + Sync;
 
     /// The encoded records in order. Leaves out those whose memory `other` shares.
@@ -31,7 +34,7 @@ pub(crate) trait Editable: Partition + Send + Sync + 'static {
     fn apply(&mut self, edit: &RecordEdit) -> Result<(), &'static str>;
 }
 
-pub(crate) fn edits<T: Editable>(table: u8, old: BySlot<T>, new: BySlot<T>) -> RecordEdits {
+pub fn edits<T: Editable>(table: u8, old: BySlot<T>, new: BySlot<T>) -> RecordEdits {
     let slots = SlotSet::from_iter(old.partitions().chain(new.partitions()).map(|(slot, _)| slot));
     Box::new(
         slots.into_iter().flat_map(move |slot| compare(table, slot, old.clone_of(slot), new.clone_of(slot))),
@@ -61,7 +64,7 @@ fn compare<T: Editable>(
     })
 }
 
-pub(crate) fn encode<R: StateRecord>(key: R::Key, record: &R) -> (R::Key, Vec<u8>) {
+pub fn encode<R: StateRecord>(key: R::Key, record: &R) -> (R::Key, Vec<u8>) {
     let mut bytes = Vec::with_capacity(size_of::<(R::Key, R)>() * 2);
     record.put(&key, &mut bytes);
     record.put_derived(&mut bytes);
@@ -69,7 +72,7 @@ pub(crate) fn encode<R: StateRecord>(key: R::Key, record: &R) -> (R::Key, Vec<u8
 }
 
 impl RecordEdit {
-    pub(crate) fn decode<R: StateRecord<Key: SlotKey>>(&self) -> Result<(R::Key, R), &'static str> {
+    pub fn decode<R: StateRecord<Key: SlotKey>>(&self) -> Result<(R::Key, R), &'static str> {
         let mut reader = Reader::new(&self.record);
         let (key, mut record) = R::take(&mut reader)?;
         record.take_derived(&mut reader)?;

@@ -1,11 +1,11 @@
 //! What hashes and images need of each kind of table.
 
-use super::by_slot::{BySlot, SlotKey};
-use super::summary::Summary;
-use super::tracked::Tracked;
 use crate::data::extent_table::ExtentTable;
 use crate::namespace::inode_table::InodeTable;
 use crate::{ExtentRecord, Inode, LockRecord, LockTable, SmallTable, State, StateRecord, StateTable};
+use mooseng_meta_store::by_slot::{BySlot, SlotKey};
+use mooseng_meta_store::summary::Summary;
+use mooseng_meta_store::tracked::Tracked;
 use std::borrow::Borrow;
 
 pub(crate) type KeyOf<T> = <<T as Table>::Record as StateRecord>::Key;

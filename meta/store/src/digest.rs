@@ -7,7 +7,7 @@
 use super::record::Sink;
 use mooseng_core::random::mix;
 
-pub(crate) struct Digest {
+pub struct Digest {
     left: u64,
     right: u64,
     length: usize,
@@ -17,6 +17,7 @@ const LEFT: u64 = 0x9e37_79b9_7f4a_7c15;
 const RIGHT: u64 = 0xc2b2_ae3d_27d4_eb4f;
 
 /// XORs the two halves of the 128-bit product.
+#[inline]
 fn fold(one: u64, other: u64) -> u64 {
     let product = u128::from(one) * u128::from(other);
     (product as u64) ^ ((product >> 64) as u64)
@@ -24,21 +25,25 @@ fn fold(one: u64, other: u64) -> u64 {
 
 impl Digest {
     /// Each key selects a different hash function.
-    pub(crate) fn new(key: u8) -> Self {
+    #[inline]
+    pub fn new(key: u8) -> Self {
         Self { left: mix(u64::from(key) ^ LEFT), right: mix(u64::from(key) ^ RIGHT), length: 0 }
     }
 
     /// The bytes that it has received.
-    pub(crate) fn length(&self) -> usize {
+    #[inline]
+    pub fn length(&self) -> usize {
         self.length
     }
 
+    #[inline]
     fn word(&mut self, word: u64) {
         self.left = fold(self.left ^ word, LEFT).wrapping_add(word);
         self.right = fold(self.right.wrapping_add(word), RIGHT) ^ word.rotate_left(32);
     }
 
-    pub(crate) fn finish(self) -> u128 {
+    #[inline]
+    pub fn finish(self) -> u128 {
         let low = mix(self.left ^ self.right.rotate_left(17));
         let high = mix(self.right.wrapping_add(self.left.rotate_left(29)));
         u128::from(high) << 64 | u128::from(low)
@@ -46,30 +51,36 @@ impl Digest {
 }
 
 impl Sink for Digest {
+    #[inline]
     fn u8(&mut self, value: u8) {
         self.length += 1;
         self.word(u64::from(value));
     }
 
+    #[inline]
     fn u16(&mut self, value: u16) {
         self.length += 2;
         self.word(u64::from(value));
     }
 
+    #[inline]
     fn u32(&mut self, value: u32) {
         self.length += 4;
         self.word(u64::from(value));
     }
 
+    #[inline]
     fn u64(&mut self, value: u64) {
         self.length += 8;
         self.word(value);
     }
 
+    #[inline]
     fn long(&mut self, value: &[u8]) {
         self.bytes(value);
     }
 
+    #[inline]
     fn bytes(&mut self, value: &[u8]) {
         self.length += value.len();
         self.word(value.len() as u64);

@@ -1,9 +1,10 @@
 //! Lets a table or an index act as one ordered map, if its keys name their slots.
 
-use super::{BySlot, Partition, SlotKey, SlotWalk};
-use crate::store::summary::{Summary, in_tree};
-use crate::store::tree::{Tree, Walk};
-use crate::{SlotSet, StateRecord, StateTable};
+use super::{BySlot, Partition, SlotKey, SlotSet, SlotWalk};
+use crate::record::StateRecord;
+use crate::summary::{Summary, in_tree};
+use crate::table::StateTable;
+use crate::tree::{Tree, Walk};
 use mooseng_core::id::Slot;
 
 macro_rules! ordered_map {
@@ -70,11 +71,11 @@ impl<R: StateRecord<Key: SlotKey>> BySlot<StateTable<R>> {
     }
 
     /// Updates a record's derived fields, which are not hashed.
-    pub(crate) fn change_derived<T>(&mut self, key: &R::Key, change: impl FnOnce(&mut R) -> T) -> Option<T> {
+    pub fn change_derived<T>(&mut self, key: &R::Key, change: impl FnOnce(&mut R) -> T) -> Option<T> {
         self.partitions.get_mut(&key.slot())?.change_derived(key, change)
     }
 
-    pub(crate) fn weight_of(&self, slot: Slot) -> u64 {
+    pub fn weight_of(&self, slot: Slot) -> u64 {
         self.partition(slot).map_or(0, |partition| partition.summary().weight)
     }
 }

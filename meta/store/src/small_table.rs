@@ -50,7 +50,7 @@ impl<R: StateRecord> SmallTable<R> {
         self.search(key).ok().map(|at| &self.pairs()[at].1)
     }
 
-    pub(crate) fn first(&self) -> Option<(&R::Key, &R)> {
+    pub fn first(&self) -> Option<(&R::Key, &R)> {
         self.iter().next()
     }
 
@@ -59,7 +59,7 @@ impl<R: StateRecord> SmallTable<R> {
     }
 
     /// The records from `key` on. `None` starts at the first one.
-    pub(crate) fn iter_starting(&self, key: Option<&R::Key>) -> Pairs<'_, R::Key, R> {
+    pub fn iter_starting(&self, key: Option<&R::Key>) -> Pairs<'_, R::Key, R> {
         let first = key.map_or(0, |key| self.search(key).unwrap_or_else(|at| at));
         self.pairs()[first..].iter().map(|(key, record)| {
             visits::add(1);
@@ -103,7 +103,7 @@ impl<R: StateRecord> SmallTable<R> {
         self.summary.hash
     }
 
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), String> {
         let summary: Summary = self.pairs().iter().map(|(key, record)| Summary::of(key, record)).sum();
         if summary != self.summary || !self.pairs().is_sorted_by(|left, right| left.0 < right.0) {
             return Err(format!("table {}: its order or its hash does not match the records", R::TABLE));
@@ -111,7 +111,7 @@ impl<R: StateRecord> SmallTable<R> {
         Ok(())
     }
 
-    pub(crate) fn footprint(&self) -> usize {
+    pub fn footprint(&self) -> usize {
         size_of_val(self.pairs())
     }
 }

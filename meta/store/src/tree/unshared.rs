@@ -6,7 +6,7 @@ use mooseng_core::visits;
 
 impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
     /// The pairs of the leaves that `other` does not share, in order.
-    pub(crate) fn unshared(self, other: Self) -> impl Iterator<Item = (K, V)> {
+    pub fn unshared(self, other: Self) -> impl Iterator<Item = (K, V)> {
         let mut unvisited = Vec::from_iter(self.root.filter(|root| root.len() > 0));
         let leaves = std::iter::from_fn(move || {
             loop {

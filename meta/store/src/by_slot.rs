@@ -7,12 +7,15 @@ mod key;
 mod map;
 mod sums;
 
-pub(crate) use key::SlotKey;
-pub(crate) use sums::{SlotSums, Summand, summand};
+pub use key::SlotKey;
+pub use sums::{SlotSums, Summand};
 
 use super::summary::Summary;
 use super::tree::Tree;
 use mooseng_core::id::Slot;
+use std::collections::BTreeSet;
+
+pub type SlotSet = BTreeSet<Slot>;
 
 /// What one slot has of a table or an index.
 pub trait Partition: Clone + Default {
@@ -26,7 +29,7 @@ pub trait Partition: Clone + Default {
 }
 
 /// A field of the state that belongs to slots. It may keep sums or indexes over all its partitions.
-pub(crate) trait Partitioned {
+pub trait Partitioned {
     type Partition: Partition;
 
     fn by_slot(&self) -> &BySlot<Self::Partition>;
@@ -64,7 +67,7 @@ impl<T: Partition> BySlot<T> {
     }
 
     /// The summary of one slot, or of all.
-    pub(crate) fn summary_in(&self, slot: Option<Slot>) -> Summary {
+    pub fn summary_in(&self, slot: Option<Slot>) -> Summary {
         slot.map_or(self.summary, |slot| self.summary_of(slot))
     }
 
@@ -76,16 +79,16 @@ impl<T: Partition> BySlot<T> {
         self.partitions.iter().map(|(slot, partition)| (*slot, partition))
     }
 
-    pub(crate) fn partitions_from(&self, first: Slot) -> impl Iterator<Item = &T> {
+    pub fn partitions_from(&self, first: Slot) -> impl Iterator<Item = &T> {
         self.partitions.iter_from(&first).map(|(_, partition)| partition)
     }
 
-    pub(crate) fn clone_of(&self, slot: Slot) -> T {
+    pub fn clone_of(&self, slot: Slot) -> T {
         self.partition(slot).cloned().unwrap_or_default()
     }
 
     /// Changes a slot's partition, which may be empty before or after.
-    pub(crate) fn edit<R>(&mut self, slot: Slot, change: impl FnOnce(&mut T) -> R) -> R {
+    pub fn edit<R>(&mut self, slot: Slot, change: impl FnOnce(&mut T) -> R) -> R {
         let mut unused = T::default();
         let partition = self.partitions.get_mut(&slot).unwrap_or(&mut unused);
         let before = partition.summary();
@@ -101,7 +104,7 @@ impl<T: Partition> BySlot<T> {
     }
 
     /// Walks the partition of `slot` with `first`, and then each later one with `later`.
-    pub(crate) fn walk<'a, I>(
+    pub fn walk<'a, I>(
         &'a self,
         slot: Slot,
         first: impl FnOnce(&'a T) -> I,
@@ -114,7 +117,7 @@ impl<T: Partition> BySlot<T> {
         self.partitions.first_from(&Slot::new(slot.get() + 1)?)
     }
 
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), String> {
         self.partitions.check()?;
         for (slot, partition) in self.partitions() {
             partition.check()?;
@@ -128,7 +131,7 @@ impl<T: Partition> BySlot<T> {
         Ok(())
     }
 
-    pub(crate) fn footprint(&self) -> usize {
+    pub fn footprint(&self) -> usize {
         self.partitions.footprint()
             + self.partitions().map(|(_, partition)| partition.footprint()).sum::<usize>()
     }
