@@ -15,7 +15,9 @@ pub mod contract;
 pub use async_trait::async_trait;
 pub use authority::Authority;
 pub use bucket::{Bucket, BucketError, ObjectPage, ObjectRange};
-pub use disk::{Disk, DiskError, DiskSpace, Extent, File, OpenMode};
+pub use disk::{
+    Disk, DiskError, DiskSpace, Extent, File, OpenMode, list_if_exists, open_if_exists, remove_if_exists,
+};
 pub use machine::{Clock, Job, JobOutput, Machine};
 pub use net::{
     Accepted, Address, Arrival, Body, Conn, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Frame, FrameReceiver,

@@ -22,12 +22,12 @@
 //!
 //! All other bytes are zero. If the role is damaged, it is inferred from the directory's contents.
 
-use crate::disk::{create_dir_durably, open_if_exists, remove_if_exists};
+use crate::disk::create_dir_durably;
 use crate::envelope::{Envelope, EnvelopeError};
 use crate::error::StorageError;
 use crate::field::{Fields, join};
 use bytes::Bytes;
-use mooseng_core::env::{DiskError, Env, OpenMode};
+use mooseng_core::env::{DiskError, Env, OpenMode, open_if_exists, remove_if_exists};
 use mooseng_core::id::{ClusterId, ServerId};
 
 const IDENTITY: Envelope =

@@ -1,9 +1,8 @@
 //! The small files of a data directory that are replaced as a whole. Each is one envelope (see `envelope`).
 
-use crate::disk::{open_if_exists, remove_if_exists};
 use crate::envelope::{ENVELOPE_BYTES, Envelope};
 use crate::error::StorageError;
-use mooseng_core::env::{Env, OpenMode};
+use mooseng_core::env::{Env, OpenMode, open_if_exists, remove_if_exists};
 
 const BYTES_MAX: usize = 4 << 20;
 

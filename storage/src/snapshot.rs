@@ -26,10 +26,10 @@ pub use layout::Manifest;
 pub use reader::SnapshotReader;
 pub use writer::SnapshotWriter;
 
-use crate::disk::{create_dir_durably, list_if_exists, remove_if_exists};
+use crate::disk::create_dir_durably;
 use crate::error::StorageError;
 use crate::field::join;
-use mooseng_core::env::Env;
+use mooseng_core::env::{Env, list_if_exists, remove_if_exists};
 use mooseng_core::probe;
 
 const SUFFIX: &str = ".snapshot";

@@ -5,6 +5,7 @@
 //! with [`DiskError::Io`] and a one-line reason, without side effects or panics. So does an out-of-range
 //! offset or length, except that a read past the end of a file returns no bytes.
 
+use super::Env;
 use async_trait::async_trait;
 use bytes::Bytes;
 use std::any::Any;
@@ -132,4 +133,24 @@ pub trait File: Send + Sync + 'static {
 
     /// Returns an immutable range to send as a frame body. The range must lie within the file.
     async fn extent(&self, offset: u64, len: u64) -> Result<Arc<dyn Extent>, DiskError>;
+}
+
+pub async fn open_if_exists(env: &Env, path: &str) -> Result<Option<Arc<dyn File>>, DiskError> {
+    if_exists(env.disk().open(path, OpenMode::Existing).await)
+}
+
+pub async fn remove_if_exists(env: &Env, path: &str) -> Result<(), DiskError> {
+    if_exists(env.disk().remove(path).await).map(drop)
+}
+
+/// Lists a directory. A missing directory counts as empty.
+pub async fn list_if_exists(env: &Env, directory: &str) -> Result<Vec<String>, DiskError> {
+    if_exists(env.disk().list(directory).await).map(Option::unwrap_or_default)
+}
+
+fn if_exists<T>(result: Result<T, DiskError>) -> Result<Option<T>, DiskError> {
+    match result {
+        Err(DiskError::NotFound { .. }) => Ok(None),
+        result => result.map(Some),
+    }
 }

@@ -87,10 +87,3 @@ impl Listing {
         Ok(listing)
     }
 }
-
-pub(crate) async fn remove_if_exists(env: &Env, path: &str) -> Result<(), DiskError> {
-    match env.disk().remove(path).await {
-        Err(DiskError::NotFound { .. }) => Ok(()),
-        result => result,
-    }
-}

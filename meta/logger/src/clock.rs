@@ -1,11 +1,10 @@
 //! Keeps the history of a metalogger's clock in a file, so that nothing expires early after a restart either.
 
-use crate::archive::remove_if_exists;
 use futures::lock::Mutex;
 use mooseng_core::age::{ClockHistory, OwnClock};
 use mooseng_core::checksum::crc32c;
 use mooseng_core::codec::Field;
-use mooseng_core::env::{DiskError, Env, OpenMode};
+use mooseng_core::env::{DiskError, Env, OpenMode, remove_if_exists};
 use mooseng_core::time::{Instant, WallTime};
 use std::time::Duration;
 

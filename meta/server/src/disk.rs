@@ -11,7 +11,7 @@
 
 use crate::backup::next_journal::NextJournal;
 use crate::{MetaServerConfig, MetaServerError};
-use mooseng_core::env::{DiskError, DiskSpace, Env, OpenMode, sleep};
+use mooseng_core::env::{DiskError, DiskSpace, Env, OpenMode, remove_if_exists, sleep};
 use mooseng_core::id::GroupId;
 use mooseng_core::level::LevelRange;
 use mooseng_core::probe;
@@ -81,7 +81,7 @@ pub(super) async fn empty(env: &Env, directory: &str) -> Result<(), MetaServerEr
         Err(error) => return Err(error.into()),
     };
     for name in names {
-        remove_if_present(env, &format!("{directory}/{name}")).await?;
+        remove_if_exists(env, &format!("{directory}/{name}")).await?;
     }
     Ok(env.disk().sync_dir(directory).await?)
 }
@@ -94,13 +94,6 @@ pub(super) async fn write_marker(env: &Env, path: &str, directory: &str) -> Resu
         Err(error) => return Err(error),
     }
     env.disk().sync_dir(directory).await
-}
-
-async fn remove_if_present(env: &Env, path: &str) -> Result<(), DiskError> {
-    match env.disk().remove(path).await {
-        Err(DiskError::NotFound { .. }) => Ok(()),
-        result => result,
-    }
 }
 
 /// Opens the journal. A missing or damaged one is replaced by an empty one, and `None` is returned with it:
@@ -216,6 +209,6 @@ pub(super) async fn replace_journal(env: &Env, config: &JournalConfig) -> Result
     write_marker(env, VOID_MARKER, "").await?;
     empty(env, JOURNAL).await?;
     Journal::format(env, JOURNAL, config).await?;
-    remove_if_present(env, VOID_MARKER).await?;
+    remove_if_exists(env, VOID_MARKER).await?;
     Ok(disk.sync_dir("").await?)
 }

@@ -7,11 +7,10 @@
 use super::layout::SegmentHeader;
 use super::shared::{AllocatorJob, JournalShared, Segment};
 use super::{JournalConfig, Position};
-use crate::disk::open_if_exists;
 use crate::error::StorageError;
 use crate::field::join;
 use crate::segment::{fill, segment_name};
-use mooseng_core::env::{DiskError, Env, File, OpenMode, sleep};
+use mooseng_core::env::{DiskError, Env, File, OpenMode, open_if_exists, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::random::Rng;
 use mooseng_core::{plant, probe};

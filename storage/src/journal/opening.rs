@@ -7,7 +7,7 @@ use super::recovery::{Analysis, Scan, SegmentScans, WalkEnd, analyze};
 use super::shared::{CloseGuard, JournalShared, LogState, Segment};
 use super::writer::Writer;
 use super::{Journal, JournalConfig, JournalRecord, Position, Recovered, Tail};
-use crate::disk::{create_dir_durably, list_if_exists};
+use crate::disk::create_dir_durably;
 use crate::envelope::EnvelopeError;
 use crate::error::StorageError;
 use crate::field::join;
@@ -16,7 +16,7 @@ use crate::segment::{
     sequence_of,
 };
 use bytes::Bytes;
-use mooseng_core::env::{Env, File, OpenMode};
+use mooseng_core::env::{Env, File, OpenMode, list_if_exists};
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

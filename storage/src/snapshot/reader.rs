@@ -5,11 +5,10 @@ use super::layout::{
     decode_block,
 };
 use super::{Manifest, path};
-use crate::disk::open_if_exists;
 use crate::envelope::EnvelopeError;
 use crate::error::StorageError;
 use bytes::{Bytes, BytesMut};
-use mooseng_core::env::{DiskError, Env, File};
+use mooseng_core::env::{DiskError, Env, File, open_if_exists};
 use mooseng_core::{plant, probe};
 use std::sync::Arc;
 

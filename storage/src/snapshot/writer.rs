@@ -2,10 +2,9 @@
 
 use super::layout::{BLOCK_BYTES, BLOCK_HEADER_BYTES, Footer, META_BYTES_MAX, SnapshotHeader, encode_block};
 use super::{Manifest, partial_path, path};
-use crate::disk::remove_if_exists;
 use crate::error::StorageError;
 use bytes::{Buf, Bytes};
-use mooseng_core::env::{Env, File, OpenMode};
+use mooseng_core::env::{Env, File, OpenMode, remove_if_exists};
 use mooseng_core::id::GroupId;
 use mooseng_core::limit;
 use std::sync::Arc;

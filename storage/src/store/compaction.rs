@@ -11,12 +11,11 @@ use super::shared::{StoreState, WriteOp};
 use super::table::SegmentTable;
 use super::writer::bytes_of;
 use super::{Store, StoreError, scan};
-use crate::disk::{open_if_exists, remove_if_exists};
 use crate::error::StorageError;
 use crate::segment::{SECTOR_BYTES_MIN, read, segment_name};
 use futures::channel::oneshot;
 use mooseng_core::checksum::{self, first_bad_leaf};
-use mooseng_core::env::{Env, File, OpenMode};
+use mooseng_core::env::{Env, File, OpenMode, open_if_exists, remove_if_exists};
 use mooseng_core::{limit, plant, probe};
 use std::sync::Arc;
 

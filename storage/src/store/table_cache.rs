@@ -6,12 +6,11 @@
 
 use super::allocator::TABLE_PARTIAL;
 use super::table::{SegmentTable, TABLE};
-use crate::disk::{open_if_exists, remove_if_exists};
 use crate::error::StorageError;
 use crate::field::{Fields, join};
 use crate::segment::read;
 use bytes::{Bytes, BytesMut};
-use mooseng_core::env::{DiskError, Env, File, OpenMode};
+use mooseng_core::env::{DiskError, Env, File, OpenMode, open_if_exists, remove_if_exists};
 use mooseng_core::limit;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -6,7 +6,7 @@ use super::index::Index;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::channel::{mpsc, oneshot};
-use mooseng_core::env::{DiskError, OpenMode};
+use mooseng_core::env::{DiskError, OpenMode, remove_if_exists};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -139,8 +139,5 @@ async fn evict(cache: &CacheShared, bytes_max: u64) -> Result<(), DiskError> {
 
 async fn remove(cache: &CacheShared, key: Key) -> Result<(), DiskError> {
     cache.with(|state| state.index.remove(key));
-    match cache.io.disk().remove(&key.path()).await {
-        Err(DiskError::NotFound { .. }) => Ok(()),
-        result => result,
-    }
+    remove_if_exists(&cache.io, &key.path()).await
 }

@@ -1,9 +1,9 @@
 //! The backup files of the archive. They hold no data in the cluster.
 
-use super::{ArchiveError, DIRECTORY, FileKind, remove_if_exists};
+use super::{ArchiveError, DIRECTORY, FileKind};
 use crate::replay::NEW_GROUP_POSITION;
 use bytes::{Buf, Bytes};
-use mooseng_core::env::{DiskError, Env, File, OpenMode};
+use mooseng_core::env::{DiskError, Env, File, OpenMode, remove_if_exists};
 use mooseng_core::id::GroupId;
 use mooseng_core::time::WallTime;
 use mooseng_meta_server::backup::{self, BackupError, BackupTarget, LeaderClient, file};

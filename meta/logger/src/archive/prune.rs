@@ -1,9 +1,9 @@
 //! Removes the oldest backups with their logs. The newest backup always stays.
 
 use super::reader::LogFile;
-use super::{ArchiveError, Backup, DIRECTORY, FileKind, Listing, remove_if_exists};
+use super::{ArchiveError, Backup, DIRECTORY, FileKind, Listing};
 use mooseng_core::age::ClockHistory;
-use mooseng_core::env::{Env, OpenMode};
+use mooseng_core::env::{Env, OpenMode, remove_if_exists};
 use mooseng_core::time::WallTime;
 use std::time::Duration;
 

@@ -2,9 +2,9 @@
 
 use super::frame::{self, Tail};
 use super::reader::{LogFile, is_ended};
-use super::{ArchiveError, DIRECTORY, FileKind, Listing, Mark, Progress, Record, remove_if_exists};
+use super::{ArchiveError, DIRECTORY, FileKind, Listing, Mark, Progress, Record};
 use crate::Config;
-use mooseng_core::env::{DiskError, Env, File, OpenMode};
+use mooseng_core::env::{DiskError, Env, File, OpenMode, remove_if_exists};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::sync::Arc;

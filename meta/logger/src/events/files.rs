@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mooseng_core::calendar::{parse_utc, utc};
-use mooseng_core::env::{DiskError, Env, File, OpenMode};
+use mooseng_core::env::{DiskError, Env, File, OpenMode, open_if_exists};
 use mooseng_core::time::WallTime;
 use std::sync::Arc;
 
@@ -51,11 +51,8 @@ pub async fn list_files(env: &Env) -> Result<Vec<EventFile>, DiskError> {
     let mut files = Vec::new();
     for name in env.disk().list(DIRECTORY).await? {
         let Some(file) = EventFile::of_name(&name) else { continue };
-        match env.disk().open(&file.path(), OpenMode::Existing).await {
-            Ok(handle) => files.push(EventFile { length: handle.length().await?, ..file }),
-            Err(DiskError::NotFound { .. }) => {}
-            Err(error) => return Err(error),
-        }
+        let Some(handle) = open_if_exists(env, &file.path()).await? else { continue };
+        files.push(EventFile { length: handle.length().await?, ..file });
     }
     Ok(files)
 }

@@ -5,7 +5,7 @@ use super::reading::Next;
 use super::store::EventStore;
 use crate::clock::replace_file;
 use mooseng_core::calendar::parse_utc;
-use mooseng_core::env::{DiskError, Env, OpenMode};
+use mooseng_core::env::{DiskError, Env, open_if_exists};
 use mooseng_core::time::WallTime;
 use mooseng_net::proto::feed::NamedCursor;
 use mooseng_net::rpc::Status;
@@ -33,11 +33,8 @@ pub(super) struct Names(BTreeMap<String, (Cursor, WallTime)>);
 impl Names {
     /// Leaves out damaged lines. Their consumers begin again with a gap.
     pub(super) async fn load(env: &Env) -> Result<Self, DiskError> {
-        let bytes = match env.disk().open(PATH, OpenMode::Existing).await {
-            Ok(file) => file.read_at(0, FILE_BYTES_MAX).await?,
-            Err(DiskError::NotFound { .. }) => return Ok(Self::default()),
-            Err(error) => return Err(error),
-        };
+        let Some(file) = open_if_exists(env, PATH).await? else { return Ok(Self::default()) };
+        let bytes = file.read_at(0, FILE_BYTES_MAX).await?;
         let parse = |line: &str| {
             let (name, rest) = line.split_once(' ')?;
             let (cursor, time) = rest.split_once(' ')?;

@@ -6,7 +6,7 @@ use crate::disk::{group_directory, write_marker};
 use crate::replicas::HostedReplica;
 use crate::{MetaServer, MetaServerError};
 use futures::future::join_all;
-use mooseng_core::env::{DiskError, Env, OpenMode, sleep};
+use mooseng_core::env::{DiskError, Env, open_if_exists, sleep};
 use mooseng_core::event::{Event, REPLICA_REMOVED};
 use mooseng_core::id::GroupId;
 use mooseng_core::{plant, probe};
@@ -59,10 +59,7 @@ pub(crate) async fn drop_unless_placed(server: &MetaServer, journal: &Journal, g
 }
 
 pub(crate) async fn was_dropped(env: &Env, group: GroupId) -> Result<bool, DiskError> {
-    match env.disk().open(&format!("{}/{MARKER}", group_directory(group)), OpenMode::Existing).await {
-        Err(DiskError::NotFound { .. }) => Ok(false),
-        opened => opened.map(|_| true),
-    }
+    Ok(open_if_exists(env, &format!("{}/{MARKER}", group_directory(group))).await?.is_some())
 }
 
 fn has_member(survey: &GroupSurvey, is_meant: impl Fn(&SurveyedVoter) -> bool) -> bool {
