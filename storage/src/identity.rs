@@ -167,6 +167,18 @@ impl Identity {
         })
     }
 
+    /// Returns the identity if it names `server`, and also `cluster` if the caller knows its cluster.
+    pub fn check(self, server: ServerId, cluster: Option<ClusterId>) -> Result<Self, String> {
+        let start = "identity: the data directory belongs to";
+        if self.server != server {
+            return Err(format!("{start} {}, not to {server}; point each server at its own", self.server));
+        }
+        if cluster.is_some_and(|cluster| cluster != self.cluster) {
+            return Err(format!("{start} {}, another cluster; point the server at its own", self.cluster));
+        }
+        Ok(self)
+    }
+
     /// Decodes the first copy in the contents of the file, for a caller that cannot lock the directory.
     pub fn peek(contents: &[u8]) -> Option<Self> {
         Self::decode(contents.get(..ROLE_AT)?).ok()

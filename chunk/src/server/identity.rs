@@ -20,17 +20,7 @@ pub(super) async fn load(
     config: &ChunkServerConfig,
 ) -> Result<Option<Identity>, ChunkServerError> {
     match Identity::read(env, "", Role::Chunks).await {
-        Ok(identity) if identity.server != config.server => Err(ChunkServerError(format!(
-            "identity: the data directory belongs to {}, not to {}; point each server at its own",
-            identity.server, config.server
-        ))),
-        Ok(identity) if config.cluster.is_some_and(|cluster| cluster != identity.cluster) => {
-            Err(ChunkServerError(format!(
-                "identity: the data directory belongs to {}, another cluster; point the server at its own",
-                identity.cluster
-            )))
-        }
-        Ok(identity) => Ok(Some(identity)),
+        Ok(identity) => identity.check(config.server, config.cluster).map(Some).map_err(ChunkServerError),
         Err(StorageError::Absent { .. }) => Ok(None),
         Err(error) => Err(error.into()),
     }

@@ -308,17 +308,7 @@ async fn identity(
     channels: &Channels,
 ) -> Result<Identity, MetaServerError> {
     match Identity::read(env, "", Role::Metadata).await {
-        Ok(identity) if identity.server != config.server => Err(MetaServerError(format!(
-            "identity: the data directory belongs to {}, not to {}; point each server at its own",
-            identity.server, config.server
-        ))),
-        Ok(identity) if config.cluster.is_some_and(|cluster| cluster != identity.cluster) => {
-            Err(MetaServerError(format!(
-                "identity: the data directory belongs to {}, another cluster; point the server at its own",
-                identity.cluster
-            )))
-        }
-        Ok(identity) => Ok(identity),
+        Ok(identity) => identity.check(config.server, config.cluster).map_err(MetaServerError),
         Err(StorageError::Absent { file }) => {
             let seeds: &[Address] = config.join.as_deref().unwrap_or_default();
             if seeds.is_empty() {
