@@ -223,13 +223,7 @@ impl Chunk for ChunkService {
         let protects_clients = self.record_use(&call);
         self.wait_for_disk();
         let length = request.length.min(FRAME_BODY_BYTES_MAX as u32);
-        let store = &self.server.store;
-        let read = if self.has_neighbours {
-            store.read_into_memory(part, request.offset, length).await
-        } else {
-            store.read(part, request.offset, length).await
-        };
-        match read {
+        match self.server.store.read_range(part, request.offset, length, self.has_neighbours).await {
             Ok(range) => {
                 let reply = ReadPartReply {
                     outcome: PartOutcome::Done.into(),

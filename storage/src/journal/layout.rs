@@ -108,8 +108,7 @@ impl SegmentHeader {
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, EnvelopeError> {
         let (body, _) = SEGMENT.open(bytes)?;
-        let header = Self::decode_body(body).ok_or(EnvelopeError::Broken)?;
-        if header.is_valid() { Ok(header) } else { Err(EnvelopeError::Broken) }
+        Self::decode_body(body).filter(Self::is_valid).ok_or(EnvelopeError::Broken)
     }
 
     fn decode_body(body: &[u8]) -> Option<Self> {

@@ -168,12 +168,9 @@ impl Compaction<'_> {
     async fn move_part(&self, put: &Put) -> Result<Option<WriteOp>, StoreError> {
         let shared = &self.store.shared;
         let here = Location::Segment { sequence: self.sequence, offset: put.offset };
-        let Some(entry) = shared.entry(put.part)?.filter(|entry| entry.location() == here) else {
-            return Ok(None);
-        };
-        if entry.incarnation != put.incarnation {
-            return Ok(None);
-        }
+        let is_this_copy =
+            |entry: &IndexEntry| entry.location() == here && entry.incarnation == put.incarnation;
+        let Some(entry) = shared.entry(put.part)?.filter(is_this_copy) else { return Ok(None) };
         let Ok((data, sums)) = self.store.raw(put.part, &entry).await else {
             return Err(self.store.quarantine(put.part, &entry, "cannot be read and was not moved"));
         };

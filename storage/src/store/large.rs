@@ -119,21 +119,14 @@ impl PartUpload {
         length: u32,
         sums: Vec<u32>,
     ) -> Result<Sealed, StoreError> {
-        let existing = self.store.existing(part, content, length, &sums).await;
-        let reserved = match existing {
+        let reserved = match self.store.existing(part, content, length, &sums).await {
             Ok(None) => self.store.shared.reserve(part),
-            Ok(Some(sealed)) => {
-                self.discard().await?;
-                return Ok(sealed);
-            }
+            Ok(Some(sealed)) => return self.discard().await.map(|()| sealed),
             Err(error) => Err(error),
         };
         let reserved = match reserved {
             Ok(reserved) => reserved,
-            Err(error) => {
-                self.discard().await?;
-                return Err(error);
-            }
+            Err(error) => return self.discard().await.and(Err(error)),
         };
         let (done, sealed) = oneshot::channel();
         let (env, shared) = (self.store.shared.env.clone(), self.store.shared.clone());

@@ -56,17 +56,9 @@ impl Store {
         self.read_range(part, offset, length, false).await
     }
 
-    /// Like [`Self::read`], but returns no extent. So sending the data cannot wait for the disk, or fail because of it.
-    pub async fn read_into_memory(
-        &self,
-        part: PartId,
-        offset: u32,
-        length: u32,
-    ) -> Result<PartRange, StoreError> {
-        self.read_range(part, offset, length, true).await
-    }
-
-    async fn read_range(
+    /// Like [`Self::read`]. With `copies` it returns no extent, so sending the data cannot wait for the disk, or
+    /// fail because of it.
+    pub async fn read_range(
         &self,
         part: PartId,
         offset: u32,

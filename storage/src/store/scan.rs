@@ -83,16 +83,14 @@ impl SegmentScan {
         self.used = batch.end;
         self.last = Some((at, header.align_up(batch.end).min(header.segment_bytes)));
         for record in batch.records {
-            let intact = match &record {
-                SegmentRecord::Put(put) => is_intact(put, image),
-                SegmentRecord::Tombstone(_) => true,
-            };
-            if intact {
-                self.records.push(record);
-            } else if let SegmentRecord::Put(put) = record {
+            if let SegmentRecord::Put(put) = record
+                && !is_intact(&put, image)
+            {
                 let what = format!("part {} at byte {at} is torn or damaged", put.part);
                 self.damage.push((Damage { file: file.to_owned(), what }, Some(put)));
                 self.clean = false;
+            } else {
+                self.records.push(record);
             }
         }
     }
