@@ -39,11 +39,14 @@ pub(crate) fn sequence_of(name: &str) -> Option<u64> {
 
 /// Parses a name of twenty digits and `suffix`. Rejects 0 and `u64::MAX`, which are never assigned.
 pub(crate) fn numbered(name: &str, suffix: &str) -> Option<u64> {
+    index_of(name, suffix).filter(|sequence| (1..u64::MAX).contains(sequence))
+}
+
+/// Parses the index from a file name: 7 for `00000000000000000007.snapshot`.
+pub(crate) fn index_of(name: &str, suffix: &str) -> Option<u64> {
     let digits = name.strip_suffix(suffix)?;
-    if digits.len() != 20 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        return None;
-    }
-    digits.parse().ok().filter(|sequence| (1..u64::MAX).contains(sequence))
+    let plain = digits.len() == 20 && digits.bytes().all(|byte| byte.is_ascii_digit());
+    if plain { digits.parse().ok() } else { None }
 }
 
 /// Validates the `sector_bytes` setting.

@@ -29,6 +29,7 @@ pub use writer::SnapshotWriter;
 use crate::disk::create_dir_durably;
 use crate::error::StorageError;
 use crate::field::join;
+use crate::segment::index_of;
 use mooseng_core::env::{Env, list_if_exists, remove_if_exists};
 use mooseng_core::probe;
 
@@ -41,13 +42,6 @@ fn path(directory: &str, index: u64) -> String {
 
 fn partial_path(directory: &str, index: u64) -> String {
     join(directory, &format!("{index:020}{PARTIAL_SUFFIX}"))
-}
-
-/// Parses the index from a file name: 7 for `00000000000000000007.snapshot`.
-fn index_of(name: &str, suffix: &str) -> Option<u64> {
-    let digits = name.strip_suffix(suffix)?;
-    let plain = digits.len() == 20 && digits.bytes().all(|byte| byte.is_ascii_digit());
-    if plain { digits.parse().ok() } else { None }
 }
 
 /// Creates the directory if needed and removes partial snapshots. Call it once, before the first writer.
