@@ -76,7 +76,7 @@ impl Buckets {
     pub(crate) fn reports(&self, now: Instant) -> Vec<BucketReport> {
         let report = |service: &Arc<BucketService>| {
             let BucketConfig { identity, url, .. } = &service.store.config;
-            let mut condition = service.store.condition();
+            let mut condition = service.store.condition.lock();
             BucketReport {
                 token: identity.token.clone(),
                 label: identity.label.to_string(),
@@ -106,7 +106,7 @@ impl Buckets {
                 format!("server: this one does not serve bucket {}", bucket.0),
             ));
         };
-        if !service.store.condition().access(now).state().is_usable() {
+        if !service.store.condition.lock().access(now).state().is_usable() {
             let line = format!("this server cannot reach the bucket {}", service.store.config.identity.label);
             return Err(Status::new(Code::Unavailable, line));
         }
@@ -122,11 +122,11 @@ async fn watch(env: Env, service: Weak<BucketService>) {
     while let Some(service) = service.upgrade() {
         let store = &service.store;
         service.pieces.lock().expire(env.clock().now());
-        if store.condition().needs_check(env.clock().now()) {
+        if store.condition.lock().needs_check(env.clock().now()) {
             // The condition has the result.
             let _ = store.check_identity().await;
         }
-        let access = store.condition().access(env.clock().now());
+        let access = store.condition.lock().access(env.clock().now());
         if std::mem::replace(&mut logged, access.state()) != logged {
             env.note(Event::Note(format!("bucket {}: {}", store.config.identity.label, access.describe())));
         }
@@ -134,7 +134,7 @@ async fn watch(env: Env, service: Weak<BucketService>) {
             let read =
                 mooseng_core::env::timeout(&env, RULES_TIMEOUT, store.config.bucket.expires_objects()).await;
             if let Ok(Ok(expires)) = read {
-                store.condition().expires = expires;
+                store.condition.lock().expires = expires;
             }
             rules_due = env.clock().now() + RULES_PAUSE;
         }

@@ -142,7 +142,7 @@ impl BucketService {
         let Some(leaves) =
             self.store.read(part, request.offset, length, progress).await.map_err(uncertain)?
         else {
-            self.store.condition().on_verified(part.slice, false, self.now());
+            self.store.condition.lock().on_verified(part.slice, false, self.now());
             return Ok((
                 ReadPartReply { outcome: PartOutcome::Absent.into(), ..Default::default() },
                 Body::Empty,
@@ -173,7 +173,7 @@ impl BucketService {
             Some(_) => PartOutcome::Damaged,
             None => PartOutcome::Absent,
         };
-        self.store.condition().on_verified(part.slice, outcome == PartOutcome::Done, self.now());
+        self.store.condition.lock().on_verified(part.slice, outcome == PartOutcome::Done, self.now());
         let content_id = found.map(|leaves| leaves.content_id).unwrap_or_default();
         Ok(ReportBadReply { outcome: outcome.into(), content_id })
     }

@@ -12,7 +12,7 @@ use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::env::{BucketError, Env, Progress, timeout_if_idle};
 use mooseng_core::id::{PartId, SliceId, Slot};
 use mooseng_core::plant;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use std::time::Duration;
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,16 +26,12 @@ const GENERATIONS_PREFIX: &str = "generations/";
 pub(super) struct BucketStore {
     pub(super) env: Env,
     pub(super) config: BucketConfig,
-    condition: Mutex<Condition>,
+    pub(super) condition: Mutex<Condition>,
 }
 
 impl BucketStore {
     pub(super) fn new(env: Env, config: BucketConfig) -> Self {
         Self { env, config, condition: Mutex::default() }
-    }
-
-    pub(super) fn condition(&self) -> MutexGuard<'_, Condition> {
-        self.condition.lock()
     }
 
     async fn send<T>(
@@ -55,7 +51,7 @@ impl BucketStore {
         let wait = if request == Request::Check { CHECK_TIMEOUT } else { REQUEST_TIMEOUT };
         let late = |_| Err(BucketError::Unavailable(format!("no answer within {} s", wait.as_secs())));
         let result = timeout_if_idle(&self.env, wait, progress.watch(), call).await.unwrap_or_else(late);
-        self.condition().on_result(request, result.as_ref().err(), self.env.clock().now());
+        self.condition.lock().on_result(request, result.as_ref().err(), self.env.clock().now());
         result
     }
 

@@ -18,7 +18,7 @@ use mooseng_net::proto::cluster::{
 };
 use mooseng_net::rpc::backoff::{RetryBudget, RetryConfig};
 use mooseng_net::rpc::route::{Miss, Route};
-use mooseng_net::rpc::{CallError, Channel, REMOVED};
+use mooseng_net::rpc::{CallError, Channels, REMOVED};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ struct Announcer {
     /// The time between heartbeats that the leader has last asked for.
     interval: Duration,
     route: Route,
-    channels: BTreeMap<Address, Channel>,
+    channels: Channels,
     budget: RetryBudget,
     rng: ChaCha8Rng,
     /// The last rejection logged, to avoid repeating it.
@@ -66,10 +66,10 @@ pub(super) async fn announce(disks: Arc<Disks>, listening: oneshot::Receiver<()>
     route.learn(&config.members);
     let mut announcer = Announcer {
         interval: config.metadata_timeout,
+        channels: Channels::new(env.clone(), config.channel),
         disks,
         reporters: BTreeMap::new(),
         route,
-        channels: BTreeMap::new(),
         budget: RetryBudget::new(RetryConfig::default()),
         rng,
         rejection: None,
@@ -176,8 +176,9 @@ impl Announcer {
         phases: &BTreeMap<ServerId, DiskPhase>,
     ) -> Result<bool, CallError> {
         let (registrations, heartbeat) = self.requests(phases);
-        let (client, deadline) = self.client(target);
+        let client = ClusterClient::new(self.channels.to(target));
         let sent_at = self.disks.env.clock().now();
+        let deadline = sent_at + self.disks.config.metadata_timeout;
         let mut calls = Vec::new();
         for request in &registrations {
             calls.push(client.register_chunk_server(request, deadline));
@@ -278,12 +279,5 @@ impl Announcer {
             let line = format!("{server}: cannot reach the metadata leader; {target}: {error}");
             self.disks.env.note(Event::Note(line));
         }
-    }
-
-    fn client(&mut self, target: &Address) -> (ClusterClient, Instant) {
-        let Disks { env, config, .. } = &*self.disks;
-        let channel = self.channels.entry(target.clone());
-        let channel = channel.or_insert_with(|| Channel::new(env, target.clone(), config.channel)).clone();
-        (ClusterClient::new(channel), env.clock().now() + config.metadata_timeout)
     }
 }

@@ -13,7 +13,7 @@ use crate::rebuilt::RecentRebuilds;
 use mooseng_core::env::{Env, Progress};
 use mooseng_core::event::Event;
 use mooseng_core::random::Rng;
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_net::proto::exports::ServerKeys;
 use mooseng_net::rpc;
@@ -41,12 +41,12 @@ pub(super) struct ChunkShared {
     pub(super) slow_calls: Progress,
     /// Advances while rebuilds read from their sources.
     pub(super) rebuild_reads: Progress,
-    rebuilt: Mutex<RecentRebuilds>,
-    keys: Mutex<CapabilityKeys>,
+    pub(super) rebuilt: Mutex<RecentRebuilds>,
+    pub(super) keys: Mutex<CapabilityKeys>,
     /// Chosen at random whenever the disk is opened.
     pub(super) incarnation: u64,
     /// Why the disk refused a new file at the last check.
-    write_error: Mutex<Option<String>>,
+    pub(super) write_error: Mutex<Option<String>>,
     /// Whether the disk hangs.
     pub(super) is_stalled: AtomicBool,
     pub(super) scrubs: AtomicU64,
@@ -105,7 +105,7 @@ impl ChunkShared {
             scrub_ended_seconds: AtomicU64::new(0),
         });
         if disk.config.metadata.is_empty() {
-            disk.keys().update(&ServerKeys::default(), Instant::ZERO);
+            disk.keys.lock().update(&ServerKeys::default(), Instant::ZERO);
         }
         env.spawn("scrub", scrub::run(disk.clone()));
         env.spawn("compact", maintenance::compact(disk.clone()));
@@ -114,17 +114,5 @@ impl ChunkShared {
             env.spawn("check writes", maintenance::check_writes(disk.clone(), pause));
         }
         Ok(disk)
-    }
-
-    pub(super) fn keys(&self) -> MutexGuard<'_, CapabilityKeys> {
-        self.keys.lock()
-    }
-
-    pub(super) fn rebuilt(&self) -> MutexGuard<'_, RecentRebuilds> {
-        self.rebuilt.lock()
-    }
-
-    pub(super) fn write_error(&self) -> MutexGuard<'_, Option<String>> {
-        self.write_error.lock()
     }
 }

@@ -95,7 +95,7 @@ impl DiskReporter {
     }
 
     pub(super) fn on_registered(&mut self, reply: RegisterChunkServerReply, sent_at: Instant) {
-        self.disk.keys().update(&reply.keys.unwrap_or_default(), sent_at);
+        self.disk.keys.lock().update(&reply.keys.unwrap_or_default(), sent_at);
         self.follow(reply.settings.unwrap_or_default());
         probe!("chunk server registered");
         self.presence.registered(reply.term);
@@ -137,7 +137,7 @@ impl DiskReporter {
         let known = reply.known.iter().find(|known| known.server == report.server);
         if let Some(known) = known {
             let keys = ServerKeys { keys: known.keys.clone(), ..reply.keys.clone().unwrap_or_default() };
-            self.disk.keys().update(&keys, sent_at);
+            self.disk.keys.lock().update(&keys, sent_at);
             plant!("setting-needs-a-restart", self.follow(reply.settings.unwrap_or_default()), ());
         } else {
             probe!("chunk server is unknown to the leader");
@@ -168,7 +168,7 @@ impl DiskReporter {
     fn follow(&self, settings: ChunkSettings) {
         let changes = [
             self.disk.repair_gate.rate.follow(settings.repair_bytes_per_second),
-            self.disk.repair_gate.share().follow(settings.repair_share_percent),
+            self.disk.repair_gate.share.lock().follow(settings.repair_share_percent),
             self.disk.scrub_rate.follow(settings.scrub_bytes_per_second),
         ];
         changes.into_iter().flatten().for_each(|line| self.disk.env.note(Event::Note(line)));
@@ -180,6 +180,6 @@ async fn space(disk: &ChunkShared) -> DiskSpace {
     let Ok(DiskSpace { total, free }) = disk.store.space().await else {
         return DiskSpace { total: 0, free: 0 };
     };
-    let free = if disk.write_error().is_some() { 0 } else { free };
+    let free = if disk.write_error.lock().is_some() { 0 } else { free };
     DiskSpace { total, free: free.saturating_sub(disk.config.store.withheld_bytes()) }
 }

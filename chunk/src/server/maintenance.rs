@@ -63,7 +63,7 @@ pub(super) async fn check_writes(server: Arc<ChunkShared>, pause: Duration) {
             Err(StoreError::Storage(StorageError::Disk(DiskError::Io { what, .. }))) => Some(what),
             Err(error) => Some(error.to_string()),
         };
-        if std::mem::replace(&mut *server.write_error(), error.clone()) != error {
+        if std::mem::replace(&mut *server.write_error.lock(), error.clone()) != error {
             server.env.note(Event::Note(match error {
                 Some(error) => format!("the disk refuses writes ({error}); this server takes no new parts"),
                 None => "the disk no longer refuses writes".to_owned(),

@@ -67,12 +67,12 @@ impl RebuildJob {
         let started = server.env.clock().now();
         let result = self.rebuild_part(server).await;
         let ended = server.env.clock().now();
-        server.repair_gate.share().charge(started, ended);
+        server.repair_gate.share.lock().charge(started, ended);
         let failed = self.rebuild.failed().map(u32::from).collect();
         let mut reply = RebuildPartReply { failed, ..Default::default() };
         let outcome = match result {
             Ok(Some(Sealed { root, incarnation })) => {
-                server.rebuilt().record(self.part);
+                server.rebuilt.lock().record(self.part);
                 (reply.root, reply.incarnation) = (root.to_vec().into(), incarnation);
                 PartOutcome::Done
             }
@@ -221,7 +221,7 @@ impl RebuildJob {
         };
         if reply.protects_clients {
             let now = server.env.clock().now();
-            server.repair_gate.share().on_source_clients(now);
+            server.repair_gate.share.lock().on_source_clients(now);
         }
         if reply.outcome() == PartOutcome::Damaged {
             return Err(plant!(

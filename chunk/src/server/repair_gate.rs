@@ -25,7 +25,7 @@ pub(super) struct RepairGate {
     pub(super) rate: Rate,
     queue: mooseng_core::sync::Mutex<Queue>,
     /// Locked after `queue`, if both are needed.
-    share: mooseng_core::sync::Mutex<RepairShare>,
+    pub(super) share: mooseng_core::sync::Mutex<RepairShare>,
     /// Each serializes the rebuilds, verifications and deletions of strays of some slices.
     locks: [Mutex<()>; LOCKS],
     verifying: Mutex<()>,
@@ -60,10 +60,6 @@ impl RepairGate {
             Some(wait_max) => timeout(env, wait_max, turn).await.is_ok(),
             None => turn.await,
         }
-    }
-
-    pub(super) fn share(&self) -> mooseng_core::sync::MutexGuard<'_, RepairShare> {
-        self.share.lock()
     }
 
     pub(super) async fn lock(&self, part: PartId) -> MutexGuard<'_, ()> {
@@ -119,7 +115,7 @@ impl<'a> Waiter<'a> {
     fn poll_first(&self, context: &Context<'_>) -> Poll<Instant> {
         let mut queue = self.gate.queue.lock();
         if self.is_first(&queue) {
-            return Poll::Ready(queue.paid_until.max(self.gate.share().pause_end()));
+            return Poll::Ready(queue.paid_until.max(self.gate.share.lock().pause_end()));
         }
         queue.waiters.insert(self.key, Some(context.waker().clone()));
         Poll::Pending
@@ -131,7 +127,7 @@ impl<'a> Waiter<'a> {
         if !self.is_first(&queue) || queue.paid_until > now + BURST {
             return false;
         }
-        if now < self.gate.share().pause_end() {
+        if now < self.gate.share.lock().pause_end() {
             return false;
         }
         let start = now.max(queue.paid_until);

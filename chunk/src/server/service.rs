@@ -98,14 +98,15 @@ impl ChunkService {
         if !is_restricted(principal) {
             return Ok(());
         }
-        self.server.keys().check(principal, (part.slice, right), capability, self.server.env.clock().now())
+        let now = self.server.env.clock().now();
+        self.server.keys.lock().check(principal, (part.slice, right), capability, now)
     }
 
     /// Records a read or write. Returns true if the caller is a chunk server that should leave time for clients.
     fn record_use(&self, call: &Call) -> bool {
         let now = self.server.env.clock().now();
         let is_client = call.who.as_ref().is_some_and(|claims| claims.principal.role() != Role::Chunk);
-        let mut share = self.server.repair_gate.share();
+        let mut share = self.server.repair_gate.share.lock();
         if is_client {
             share.on_client(now);
         }
@@ -118,7 +119,7 @@ impl ChunkService {
     }
 
     fn rebuild_mark(&self) -> RebuildMark {
-        RebuildMark { incarnation: self.server.incarnation, rebuilds: self.server.rebuilt().mark() }
+        RebuildMark { incarnation: self.server.incarnation, rebuilds: self.server.rebuilt.lock().mark() }
     }
 
     /// Deletes stray parts, except those reported as rebuilt since `mark`. Runs in its own task so that
@@ -133,7 +134,8 @@ impl ChunkService {
         self.server.env.spawn("delete parts", async move {
             let _guards = server.repair_gate.lock_all(targets.iter().map(|(part, _)| *part).collect()).await;
             let may_delete = |part| {
-                mark.incarnation == server.incarnation && server.rebuilt().may_delete(part, mark.rebuilds)
+                mark.incarnation == server.incarnation
+                    && server.rebuilt.lock().may_delete(part, mark.rebuilds)
             };
             let (deletable, protected): (Vec<_>, Vec<_>) =
                 targets.iter().partition(|(part, _)| may_delete(*part));
@@ -202,7 +204,7 @@ impl Chunk for ChunkService {
         match done {
             Ok(Some(Sealed { root, incarnation })) => {
                 let stored = self.server.store.info(part);
-                let keys = self.server.keys();
+                let keys = self.server.keys.lock();
                 Ok(PutPartReply {
                     root: root.to_vec().into(),
                     incarnation,
@@ -361,14 +363,14 @@ impl Chunk for ChunkService {
             bytes: usage.bytes,
             damaged: usage.damaged,
             uploads: uploads.len() as u64,
-            write_error: self.server.write_error().clone().unwrap_or_default(),
+            write_error: self.server.write_error.lock().clone().unwrap_or_default(),
             scrubs: scrubs.load(Ordering::Relaxed),
             scrubbed_bytes: scrubbed_bytes.load(Ordering::Relaxed),
             scrub_ended_seconds: self.server.scrub_ended_seconds.load(Ordering::Relaxed),
             is_spinning: config.is_spinning,
             repair_bytes_per_second: self.server.repair_gate.rate.bytes_per_second(),
             scrub_bytes_per_second: self.server.scrub_rate.bytes_per_second(),
-            client_share_percent: 100 - self.server.repair_gate.share().percent(),
+            client_share_percent: 100 - self.server.repair_gate.share.lock().percent(),
         })
     }
 }
