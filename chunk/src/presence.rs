@@ -1,15 +1,6 @@
 //! Decides what to send to the metadata leader next: a registration, or a heartbeat that lists damaged parts.
 //! When a group gets a new leader or new slots, all damaged parts are reported again. No I/O.
 
-/// The next message to the leader.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Announcement {
-    /// Send this server's ID and address.
-    Register,
-    /// Send a heartbeat with the damaged parts whose sequence number is above `reported`.
-    Heartbeat { reported: u64 },
-}
-
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Presence {
     registered: bool,
@@ -22,12 +13,10 @@ pub(crate) struct Presence {
 }
 
 impl Presence {
-    pub(crate) fn next(&self) -> Announcement {
-        if self.registered {
-            Announcement::Heartbeat { reported: self.reported }
-        } else {
-            Announcement::Register
-        }
+    /// `None` if the server must register. Otherwise the next heartbeat lists the damaged parts whose sequence
+    /// number is above the result.
+    pub(crate) fn reported(&self) -> Option<u64> {
+        self.registered.then_some(self.reported)
     }
 
     /// Records that the leader accepted the registration.
@@ -73,26 +62,22 @@ mod tests {
         for (round, reported) in [(0, 9), (1, 0), (1, 9)] {
             presence.on_heartbeat_reply(4, true, 9);
             presence.on_all_reported(round);
-            assert_eq!(presence.next(), Announcement::Heartbeat { reported });
+            assert_eq!(presence.reported(), Some(reported));
         }
     }
 
     #[test]
     fn every_damaged_part_is_reported_to_every_leader() {
         let mut presence = Presence::default();
-        assert_eq!(presence.next(), Announcement::Register);
+        assert_eq!(presence.reported(), None);
         presence.registered(4);
-        assert_eq!(presence.next(), Announcement::Heartbeat { reported: 0 });
+        assert_eq!(presence.reported(), Some(0));
         presence.on_heartbeat_reply(4, true, 9);
-        assert_eq!(presence.next(), Announcement::Heartbeat { reported: 9 });
+        assert_eq!(presence.reported(), Some(9));
         presence.on_heartbeat_reply(5, true, 12);
-        assert_eq!(
-            presence.next(),
-            Announcement::Heartbeat { reported: 0 },
-            "the new leader missed parts 1 to 9"
-        );
+        assert_eq!(presence.reported(), Some(0), "the new leader missed parts 1 to 9");
         presence.on_heartbeat_reply(5, true, 12);
-        assert_eq!(presence.next(), Announcement::Heartbeat { reported: 12 });
+        assert_eq!(presence.reported(), Some(12));
     }
 
     #[test]
@@ -100,8 +85,8 @@ mod tests {
         let mut presence = Presence::default();
         presence.registered(4);
         presence.on_heartbeat_reply(4, false, 7);
-        assert_eq!(presence.next(), Announcement::Register);
+        assert_eq!(presence.reported(), None);
         presence.registered(4);
-        assert_eq!(presence.next(), Announcement::Heartbeat { reported: 0 });
+        assert_eq!(presence.reported(), Some(0));
     }
 }

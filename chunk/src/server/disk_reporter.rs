@@ -3,7 +3,7 @@
 
 use super::ChunkShared;
 use super::revocations::StoredRevocations;
-use crate::presence::{Announcement, Presence};
+use crate::presence::Presence;
 use futures::channel::oneshot;
 use mooseng_core::env::DiskSpace;
 use mooseng_core::event::Event;
@@ -72,7 +72,7 @@ impl DiskReporter {
     /// The registration that is due in this round.
     pub(super) fn registration(&self, process: u64, now: Instant) -> Option<RegisterChunkServerRequest> {
         let waits = self.refusal.as_ref().is_some_and(|(_, at)| now < *at + REFUSAL_PAUSE);
-        if waits || self.presence.next() != Announcement::Register {
+        if waits || self.presence.reported().is_some() {
             return None;
         }
         let DiskSpace { total, free } = self.space?;
@@ -111,7 +111,7 @@ impl DiskReporter {
 
     /// The report of this round, without its condition. `None` unless the disk is registered and measured.
     pub(super) fn report(&mut self) -> Option<DiskReport> {
-        let Announcement::Heartbeat { reported } = self.presence.next() else { return None };
+        let reported = self.presence.reported()?;
         let DiskSpace { total, free } = self.space?;
         let found = self.disk.store.quarantined_since(reported, limit!(DAMAGED_MAX, 1));
         self.reported = found.last().map_or(reported, |(number, _)| *number);
