@@ -8,8 +8,6 @@ use futures::stream::FuturesUnordered;
 use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::id::ClusterId;
 use mooseng_core::random::Rng;
-use mooseng_core::time::Instant;
-use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
 
 /// Timeout of one round of queries.
@@ -30,14 +28,9 @@ pub struct DiscoveryError {
 
 /// Queries all servers in parallel and retries until one replies. If that takes long, calls `report` once
 /// with the last error.
-pub async fn ask_cluster(env: &Env, servers: &[Channel], mut report: impl FnMut(&str)) -> ClusterId {
-    let mut retry = DiscoveryRetry::new(env);
-    loop {
-        match ask_once(env, servers).await {
-            Ok((_, cluster)) => return cluster,
-            Err(error) => retry.pause(&error.last, &mut report).await,
-        }
-    }
+pub async fn ask_cluster(env: &Env, servers: &[Channel], report: impl FnMut(&str)) -> ClusterId {
+    let (_, cluster) = ask_until(env, servers, None, report).await.expect("it retries without a timeout");
+    cluster
 }
 
 /// Like [`ask_cluster`], but also returns the replying server's address. Fails after `timeout`, or if none of
@@ -46,42 +39,32 @@ pub async fn ask_cluster_within(
     env: &Env,
     servers: &[Channel],
     timeout: Duration,
+    report: impl FnMut(&str),
+) -> Result<(Address, ClusterId), DiscoveryError> {
+    ask_until(env, servers, Some(timeout), report).await
+}
+
+async fn ask_until(
+    env: &Env,
+    servers: &[Channel],
+    timeout: Option<Duration>,
     mut report: impl FnMut(&str),
 ) -> Result<(Address, ClusterId), DiscoveryError> {
-    let mut retry = DiscoveryRetry::new(env);
+    let mut rng = env.rng("ask for the cluster", 0);
+    let began = env.clock().now();
+    let mut has_reported = false;
     loop {
-        match ask_once(env, servers).await {
-            Err(error) if !error.wrong_kind && retry.elapsed() < timeout => {
-                retry.pause(&error.last, &mut report).await;
-            }
-            end => return end,
+        let result = ask_once(env, servers).await;
+        let Err(error) = &result else { return result };
+        let elapsed = env.clock().now().since(began);
+        if timeout.is_some_and(|timeout| error.wrong_kind || elapsed >= timeout) {
+            return result;
         }
-    }
-}
-
-/// State between rounds of queries.
-struct DiscoveryRetry<'e> {
-    env: &'e Env,
-    rng: ChaCha8Rng,
-    began: Instant,
-    reported: bool,
-}
-
-impl<'e> DiscoveryRetry<'e> {
-    fn new(env: &'e Env) -> Self {
-        Self { env, rng: env.rng("ask for the cluster", 0), began: env.clock().now(), reported: false }
-    }
-
-    fn elapsed(&self) -> Duration {
-        self.env.clock().now().since(self.began)
-    }
-
-    async fn pause(&mut self, last: &str, report: &mut impl FnMut(&str)) {
-        if !self.reported && self.elapsed() >= REPORT_AFTER {
-            self.reported = true;
-            report(last);
+        if !has_reported && elapsed >= REPORT_AFTER {
+            has_reported = true;
+            report(&error.last);
         }
-        sleep(self.env, PAUSE_MIN + Duration::from_millis(self.rng.below(PAUSE_JITTER_MS))).await;
+        sleep(env, PAUSE_MIN + Duration::from_millis(rng.below(PAUSE_JITTER_MS))).await;
     }
 }
 
@@ -119,6 +102,7 @@ mod tests {
     use crate::testing::TestEnv;
     use mooseng_core::env::{Body, Machine};
     use mooseng_core::identity::Roles;
+    use mooseng_core::time::Instant;
 
     /// A metadata server of the given cluster; `None`: another kind of server.
     #[derive(Clone)]
