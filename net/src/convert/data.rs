@@ -2,7 +2,7 @@
 
 use super::Malformed;
 use super::field::inode;
-use super::table::Field;
+use super::table::{Field, fields};
 use crate::proto::cluster;
 use crate::proto::namespace as proto;
 use bytes::{Bytes, BytesMut};
@@ -100,66 +100,51 @@ pub fn job(job: cluster::CompactionJob, mut bytes: Bytes) -> Result<CompactionJo
     })
 }
 
-/// Accepts any range: the shard validates it.
-impl Field<proto::FileExtent> for FileExtent {
-    fn put(&self) -> proto::FileExtent {
-        let Self { offset, length, slice, slice_offset } = *self;
-        proto::FileExtent { offset, length, slice: slice.raw(), slice_offset }
-    }
-
-    fn take(field: &'static str, wire: proto::FileExtent) -> Result<Self, Malformed> {
-        let proto::FileExtent { offset, length, slice_offset, .. } = wire;
-        Ok(Self { offset, length, slice: slice(field, wire.slice)?, slice_offset })
-    }
-}
-
 pub fn put_slice_info(info: &SliceInfo) -> proto::SliceInfo {
-    Field::put(info)
+    proto::SliceInfo {
+        slice: info.slice.raw(),
+        class: info.class.to_raw(),
+        length: info.length,
+        parts: info.parts.iter().map(|server| server.map_or(0, |server| server.0)).collect(),
+        inline: info.inline.clone(),
+        digest: info.digest.map_or_else(Bytes::new, |digest| Bytes::copy_from_slice(&digest.0)),
+        stored_as: info.stored_as.map(SliceId::raw),
+        plain_length: (info.plain_length != info.length).then_some(info.plain_length),
+        format: (info.format != SliceFormat::of(info.class.into())).then(|| info.format.to_raw()),
+        key: info.key.map_or_else(Bytes::new, |key| Bytes::copy_from_slice(key.as_slice())),
+    }
 }
 
 pub fn slice_info(field: &'static str, wire: proto::SliceInfo) -> Result<SliceInfo, Malformed> {
-    Field::take(field, wire)
+    let class = class(field, wire.class)?;
+    Ok(SliceInfo {
+        slice: slice(field, wire.slice)?,
+        class,
+        length: wire.length,
+        parts: wire.parts.into_iter().map(server).collect(),
+        inline: wire.inline,
+        digest: digest(field, &wire.digest)?,
+        stored_as: wire.stored_as.map(|raw| slice(field, raw)).transpose()?,
+        plain_length: wire.plain_length.unwrap_or(wire.length),
+        format: wire.format.map_or(Ok(SliceFormat::of(class.into())), |raw| slice_format(field, raw))?,
+        key: slice_key(field, &wire.key)?,
+    })
 }
 
-impl Field<proto::SliceInfo> for SliceInfo {
-    fn put(&self) -> proto::SliceInfo {
-        proto::SliceInfo {
-            slice: self.slice.raw(),
-            class: self.class.to_raw(),
-            length: self.length,
-            parts: self.parts.iter().map(|server| server.map_or(0, |server| server.0)).collect(),
-            inline: self.inline.clone(),
-            digest: self.digest.map_or_else(Bytes::new, |digest| Bytes::copy_from_slice(&digest.0)),
-            stored_as: self.stored_as.map(SliceId::raw),
-            plain_length: (self.plain_length != self.length).then_some(self.plain_length),
-            format: (self.format != SliceFormat::of(self.class.into())).then(|| self.format.to_raw()),
-            key: self.key.map_or_else(Bytes::new, |key| Bytes::copy_from_slice(key.as_slice())),
-        }
-    }
-
-    fn take(field: &'static str, wire: proto::SliceInfo) -> Result<Self, Malformed> {
-        let class = class(field, wire.class)?;
-        Ok(Self {
-            slice: slice(field, wire.slice)?,
-            class,
-            length: wire.length,
-            parts: wire.parts.into_iter().map(server).collect(),
-            inline: wire.inline,
-            digest: digest(field, &wire.digest)?,
-            stored_as: wire.stored_as.map(|raw| slice(field, raw)).transpose()?,
-            plain_length: wire.plain_length.unwrap_or(wire.length),
-            format: wire.format.map_or(Ok(SliceFormat::of(class.into())), |raw| slice_format(field, raw))?,
-            key: slice_key(field, &wire.key)?,
-        })
-    }
+fields! {
+    SliceInfo as proto::SliceInfo: put_slice_info, slice_info;
+    FileExtent as proto::FileExtent: put_extent, extent;
+    InlinePlace as proto::InlinePlace:
+        |place| proto::InlinePlace { inline: place.inline.raw(), offset: place.offset },
+        |field, wire| Ok(InlinePlace { inline: slice(field, wire.inline)?, offset: wire.offset });
 }
 
-impl Field<proto::InlinePlace> for InlinePlace {
-    fn put(&self) -> proto::InlinePlace {
-        proto::InlinePlace { inline: self.inline.raw(), offset: self.offset }
-    }
+fn put_extent(&FileExtent { offset, length, slice, slice_offset }: &FileExtent) -> proto::FileExtent {
+    proto::FileExtent { offset, length, slice: slice.raw(), slice_offset }
+}
 
-    fn take(field: &'static str, wire: proto::InlinePlace) -> Result<Self, Malformed> {
-        Ok(Self { inline: slice(field, wire.inline)?, offset: wire.offset })
-    }
+/// Accepts any range: the shard validates it.
+fn extent(field: &'static str, wire: proto::FileExtent) -> Result<FileExtent, Malformed> {
+    let proto::FileExtent { offset, length, slice_offset, .. } = wire;
+    Ok(FileExtent { offset, length, slice: slice(field, wire.slice)?, slice_offset })
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mooseng_core::history::View;
 use mooseng_core::id::{GroupId, InodeId, SLOTS, SessionId, Slot};
-use mooseng_core::namespace::{Name, Target, XattrName};
+use mooseng_core::namespace::Refusal;
 
 pub const NONCE_BYTES: usize = 16;
 
@@ -76,22 +76,16 @@ pub fn inodes(field: &'static str, raw: Vec<u64>) -> Result<Vec<InodeId>, Malfor
     raw.into_iter().map(|raw| inode(field, raw)).collect()
 }
 
-/// An overlong name is malformed here: clients return ENAMETOOLONG without contacting a server.
-pub(super) fn name(field: &'static str, bytes: Bytes) -> Result<Name, Malformed> {
+/// Checks a name or a target with its constructor. An overlong name is malformed here: clients return
+/// ENAMETOOLONG without contacting a server.
+pub(super) fn checked<T>(
+    field: &'static str,
+    what: &str,
+    bytes: Bytes,
+    new: fn(Bytes) -> Result<T, Refusal>,
+) -> Result<T, Malformed> {
     let length = bytes.len();
-    Name::new(bytes).map_err(|refusal| Malformed::new(field, format!("a name of {length} bytes: {refusal}")))
-}
-
-pub(super) fn target(field: &'static str, bytes: Bytes) -> Result<Target, Malformed> {
-    let length = bytes.len();
-    Target::new(bytes)
-        .map_err(|refusal| Malformed::new(field, format!("a target of {length} bytes: {refusal}")))
-}
-
-pub(super) fn xattr_name(field: &'static str, bytes: Bytes) -> Result<XattrName, Malformed> {
-    let length = bytes.len();
-    XattrName::new(bytes)
-        .map_err(|refusal| Malformed::new(field, format!("a name of {length} bytes: {refusal}")))
+    new(bytes).map_err(|refusal| Malformed::new(field, format!("a {what} of {length} bytes: {refusal}")))
 }
 
 pub(super) fn mode(field: &'static str, raw: u32) -> Result<u16, Malformed> {

@@ -2,7 +2,7 @@
 
 use super::Malformed;
 use super::data::{file_class, slice};
-use super::field::{inode, mode, name, session, target, xattr_name};
+use super::field::{checked, inode, mode, session};
 use bytes::Bytes;
 use mooseng_core::class::FileClass;
 use mooseng_core::history::View;
@@ -57,9 +57,11 @@ fields! {
     SliceId as u64: |id| id.raw(), slice;
     SessionId as u64: |id| id.0, session;
     FileClass as u32: |class| class.to_raw(), file_class;
-    Name as Bytes: |name| name.clone().into_bytes(), name;
-    Target as Bytes: |target| target.clone().into_bytes(), target;
-    XattrName as Bytes: |name| name.clone().into_bytes(), xattr_name;
+    Name as Bytes: |name| name.clone().into_bytes(), |field, wire| checked(field, "name", wire, Name::new);
+    Target as Bytes: |target| target.clone().into_bytes(),
+        |field, wire| checked(field, "target", wire, Target::new);
+    XattrName as Bytes: |name| name.clone().into_bytes(),
+        |field, wire| checked(field, "name", wire, XattrName::new);
 }
 
 /// Converts enums whose variants have the same names in `proto`. Unspecified and unknown values are malformed.
