@@ -18,7 +18,7 @@
 //! Every version keeps the magic, the version and the prefix CRC at these offsets, so that an unknown version
 //! can be distinguished from corruption.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use mooseng_core::checksum::crc32c;
 use mooseng_core::env::{Body, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Frame, NetError, Received};
 
@@ -73,19 +73,13 @@ pub struct Prefix {
 impl Prefix {
     /// Verifies length and CRC.
     pub fn check_head(&self, head: &[u8]) -> Result<(), FrameError> {
-        if head.len() != self.head_bytes {
-            let (expected, found) = (self.head_bytes as u64, head.len() as u64);
-            return Err(FrameError::Length { expected, found });
-        }
+        expect_length(head, self.head_bytes)?;
         if crc32c(head) == self.head_crc { Ok(()) } else { Err(FrameError::HeadDamaged) }
     }
 
     /// Verifies the body's length, and its CRC if it has one.
     pub fn check_body(&self, body: &[u8]) -> Result<(), FrameError> {
-        if body.len() != self.body_bytes {
-            let (expected, found) = (self.body_bytes as u64, body.len() as u64);
-            return Err(FrameError::Length { expected, found });
-        }
+        expect_length(body, self.body_bytes)?;
         match self.body_crc {
             Some(crc) if crc32c(body) != crc => Err(FrameError::BodyDamaged),
             _ => Ok(()),
@@ -110,10 +104,7 @@ pub fn encode_prefix(frame: &Frame) -> Result<[u8; PREFIX_BYTES], FrameError> {
 /// Prefix and head in one piece; the body follows them on the wire.
 pub fn encode(frame: &Frame) -> Result<Bytes, FrameError> {
     let prefix = encode_prefix(frame)?;
-    let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + frame.head.len());
-    bytes.put_slice(&prefix);
-    bytes.put_slice(&frame.head);
-    Ok(bytes.freeze())
+    Ok([&prefix[..], &frame.head[..]].concat().into())
 }
 
 /// Decodes and validates a prefix, including the length limits. Safe for any input.
@@ -153,11 +144,7 @@ pub fn encode_whole(received: &Received, body_checked: bool) -> Result<Vec<u8>, 
     check_lengths(head.len() as u64, body.len() as u64)?;
     let body_crc = (body_checked && !body.is_empty()).then(|| crc32c(body));
     let prefix = prefix_of(head, body.len() as u64, body_crc)?;
-    let mut bytes = Vec::with_capacity(PREFIX_BYTES + head.len() + body.len());
-    bytes.extend_from_slice(&prefix);
-    bytes.extend_from_slice(head);
-    bytes.extend_from_slice(body);
-    Ok(bytes)
+    Ok([&prefix[..], &head[..], &body[..]].concat())
 }
 
 /// Decodes exactly one frame.
@@ -166,10 +153,7 @@ pub fn decode_whole(bytes: &[u8]) -> Result<Received, FrameError> {
         return Err(FrameError::Length { expected: PREFIX_BYTES as u64, found: bytes.len() as u64 });
     };
     let prefix = decode_prefix(prefix)?;
-    if bytes.len() != prefix.frame_bytes() {
-        let (expected, found) = (prefix.frame_bytes() as u64, bytes.len() as u64);
-        return Err(FrameError::Length { expected, found });
-    }
+    expect_length(bytes, prefix.frame_bytes())?;
     let (head, body) = rest.split_at(prefix.head_bytes);
     prefix.check_head(head)?;
     prefix.check_body(body)?;
@@ -190,6 +174,13 @@ fn prefix_of(head: &[u8], body_bytes: u64, body_crc: Option<u32>) -> Result<[u8;
     let own_crc = crc32c(&prefix[..20]);
     prefix[20..].copy_from_slice(&own_crc.to_le_bytes());
     Ok(prefix)
+}
+
+fn expect_length(bytes: &[u8], expected: usize) -> Result<(), FrameError> {
+    if bytes.len() != expected {
+        return Err(FrameError::Length { expected: expected as u64, found: bytes.len() as u64 });
+    }
+    Ok(())
 }
 
 fn check_lengths(head_bytes: u64, body_bytes: u64) -> Result<(), FrameError> {

@@ -54,8 +54,8 @@ impl ProcessConfig {
             host: self.host.clone(),
             build: env!("CARGO_PKG_VERSION").to_owned(),
             levels: Some(self.levels.into()),
-            next_levels: gate.next().map(Levels::from),
-            permitted: gate.is_permitted(),
+            next_levels: gate.next.map(Levels::from),
+            permitted: gate.is_permitted,
             ..ProcessReport::default()
         })
     }
@@ -117,12 +117,12 @@ impl Restart {
     }
 
     pub fn is_requested(&self) -> bool {
-        self.0.lock().gate.next().is_some()
+        self.0.lock().gate.next.is_some()
     }
 
     /// Resolves when the leader has permitted the restart. The process must then stop at once.
     pub async fn permitted(&self) {
-        self.until(RestartGate::is_permitted).await;
+        self.until(|gate| gate.is_permitted).await;
     }
 
     pub fn on_permit(&self, request: PermitRestartRequest, now: Instant) -> PermitRestartReply {
@@ -138,7 +138,7 @@ impl Restart {
         servers: impl Fn() -> F,
     ) {
         loop {
-            self.until(|gate| gate.next().is_some()).await;
+            self.until(|gate| gate.next.is_some()).await;
             let deadline = env.clock().now() + ASK_INTERVAL;
             let ask = |address: Address| async move {
                 UpgradeClient::new(channels.to(&address)).ask_restart(&AskRestartRequest {}, deadline).await

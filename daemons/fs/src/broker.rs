@@ -11,7 +11,7 @@ use mooseng_net::convert::{self, Malformed};
 use mooseng_net::hosts::{self, LeaderError, Token, random_bytes, to_hex};
 use mooseng_net::proto::exports::{CheckRootRequest, ExportSecret, ExportsClient, ListExportsRequest};
 use mooseng_net::proto::hosts::{CreateTokenRequest, HostsClient, TokenGrant, token_grant};
-use mooseng_net::proto::telemetry::{ConsolesClient, ListConsolesRequest};
+use mooseng_net::telemetry::list_consoles;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -112,10 +112,7 @@ impl Broker {
 
     /// The URLs of the running consoles.
     pub async fn consoles(&self) -> Result<Vec<String>, LeaderError> {
-        let request = &ListConsolesRequest {};
-        let list =
-            |channel, end| async move { ConsolesClient::new(channel).list_consoles(request, end).await };
-        let consoles = self.connection.leader().call(list).await?.consoles;
+        let consoles = self.connection.leader().call(list_consoles).await?;
         Ok(consoles.into_iter().map(|console| console.url).collect())
     }
 

@@ -1,6 +1,6 @@
 //! Calls the `History` service of whichever metadata server leads.
 
-use super::diff::{Diff, Difference};
+use super::diff::Difference;
 use super::question::{PastAnswer, PastQuestion};
 use crate::convert::{self, Malformed};
 use crate::hosts::{LeaderError, LeaderRoute};
@@ -174,11 +174,6 @@ impl SnapshotClient {
         let request =
             ListSnapshotsRequest { root: root.cloned(), with_bytes: true, ..ListSnapshotsRequest::default() };
         Ok(self.list_pages(request).await?.0)
-    }
-
-    /// Begins to list what turns `first` into `second`. Either may be the older one.
-    pub async fn diff(&mut self, first: &Snapshot, second: &Snapshot) -> Result<Diff<'_>, SnapshotError> {
-        Diff::begin(self, first, second).await
     }
 
     /// All pages of [`Self::diff`], sorted by path. A removal precedes the addition of the same path.

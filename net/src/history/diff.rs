@@ -59,17 +59,16 @@ pub struct Diff<'a> {
     walk: DiffWalk,
 }
 
-impl<'a> Diff<'a> {
-    pub(super) async fn begin(
-        client: &'a mut SnapshotClient,
-        first: &Snapshot,
-        second: &Snapshot,
-    ) -> Result<Self, SnapshotError> {
-        let mut diff = Self { client, walk: DiffWalk::new(first, second) };
+impl SnapshotClient {
+    /// Begins to list what turns `first` into `second`. Either may be the older one.
+    pub async fn diff(&mut self, first: &Snapshot, second: &Snapshot) -> Result<Diff<'_>, SnapshotError> {
+        let mut diff = Diff { client: self, walk: DiffWalk::new(first, second) };
         diff.step().await?;
         Ok(diff)
     }
+}
 
+impl Diff<'_> {
     /// The next differences, sorted by path. `None` at the end.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Difference>>, SnapshotError> {
         while self.walk.found.is_empty() {

@@ -19,23 +19,15 @@ type SurveyOrder = (u64, u64);
 #[derive(Debug, Default)]
 pub(super) struct RestartGate {
     /// The levels of the build that will start, if a restart is requested.
-    next: Option<LevelRange>,
+    pub(super) next: Option<LevelRange>,
     /// The latest survey, and when it arrived.
     survey: Option<(SurveyOrder, Instant)>,
     /// The latest survey has seen the current request.
     is_reported: bool,
-    is_permitted: bool,
+    pub(super) is_permitted: bool,
 }
 
 impl RestartGate {
-    pub(super) fn next(&self) -> Option<LevelRange> {
-        self.next
-    }
-
-    pub(super) fn is_permitted(&self) -> bool {
-        self.is_permitted
-    }
-
     pub(super) fn force(&mut self) {
         self.is_permitted = true;
     }

@@ -64,27 +64,18 @@ impl Admission {
     }
 
     pub fn loads(&self) -> Vec<Load> {
-        let of = |pool: &SlotPool, what: [&'static str; 2]| {
-            let calls = Load {
-                what: what[0],
-                value: pool.limits.calls() as u64,
-                limit: pool.capacity.calls_max as u64,
-            };
-            let connections = Load {
-                what: what[1],
-                value: pool.inner.lock().slots.len() as u64,
-                limit: pool.capacity.connections_max as u64,
-            };
-            [calls, connections]
+        let load = |what, value: usize, limit: usize| Load { what, value: value as u64, limit: limit as u64 };
+        let of = |pool: &SlotPool, calls, connections| {
+            let calls = load(calls, pool.limits.calls(), pool.capacity.calls_max);
+            [calls, load(connections, pool.inner.lock().slots.len(), pool.capacity.connections_max)]
         };
-        let mut loads = of(&self.clients, ["client calls", "client connections"]).to_vec();
-        loads.extend(of(&self.control, ["server calls", "server connections"]));
-        loads
+        let clients = of(&self.clients, "client calls", "client connections");
+        [clients, of(&self.control, "server calls", "server connections")].concat()
     }
 }
 
 pub(super) struct SlotPool {
-    capacity: Capacity,
+    pub(super) capacity: Capacity,
     pub(super) limits: Arc<Limits>,
     inner: Mutex<AdmissionState>,
 }
@@ -141,10 +132,6 @@ impl SlotPool {
     fn new(capacity: Capacity) -> Arc<Self> {
         let limits = Limits::new(capacity);
         Arc::new(Self { capacity, limits, inner: Mutex::default() })
-    }
-
-    pub(super) fn capacity(&self) -> Capacity {
-        self.capacity
     }
 
     /// Takes a free slot, evicting an idle connection if needed. `None` if neither is possible.

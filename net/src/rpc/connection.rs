@@ -170,7 +170,7 @@ impl<H: Handler> ServerConnection<H> {
     ) -> CloseReason {
         let clock = self.env.clock();
         let mut dispatcher = Dispatcher::new(self.peer.clone(), caller, self.config, pool, clock.now());
-        let replies = ReplyQueue::new(&self.env, pool.capacity().connection_calls_max);
+        let replies = ReplyQueue::new(&self.env, pool.capacity.connection_calls_max);
         let mut sending = pin!(send(sender, &replies));
         let mut running = FuturesUnordered::new();
         let mut alarm = Alarm::new();

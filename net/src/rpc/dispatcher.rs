@@ -9,7 +9,7 @@ use super::in_flight::{AdmitError, CallClass, InFlightTable, is_one_way};
 use super::method::{Call, CallReply, Extension, Incoming};
 use super::payload::Payload;
 use super::status::{Code, Status};
-use super::table::{fits, header_only};
+use super::table::fits;
 use crate::proto::rpc::StatusDetail;
 use futures::future::{AbortHandle, AbortRegistration};
 use mooseng_core::env::{Address, Body, Frame, Received};
@@ -132,9 +132,7 @@ impl Dispatcher {
                 }
                 Ok(FrameAction::Nothing)
             }
-            Kind::Ping => {
-                Ok(FrameAction::Send(Frame { head: header_only(Header::of(Kind::Pong)), body: Body::Empty }))
-            }
+            Kind::Ping => Ok(FrameAction::Send(signal(Kind::Pong, 0))),
             // Pieces would evade the limit on an anonymous caller's frames.
             Kind::Piece if self.who.is_none() => Err("a large body from an anonymous caller".to_owned()),
             Kind::Piece | Kind::Mark | Kind::Ack => Ok(FrameAction::Nothing),
