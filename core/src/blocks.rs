@@ -8,15 +8,14 @@
 //! The table has the compressed length of each block. A slice of one block has no table.
 
 use crate::class::SLICE_BYTES_MAX;
-use std::fmt;
-use std::str::FromStr;
+use strum::{Display, EnumString};
 
 const COMPRESSED_BLOCK_BYTES: u32 = 64 << 10;
 const UNCOMPRESSED_BLOCK_BYTES: u32 = 4_096;
 pub const TABLE_ENTRY_BYTES: u32 = 4;
 
 /// How the blocks of a slice are compressed.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, strum::IntoStaticStr)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Display, EnumString)]
 #[strum(serialize_all = "lowercase")]
 pub enum Codec {
     #[default]
@@ -28,10 +27,6 @@ pub enum Codec {
 impl Codec {
     pub const ALL: [Self; 3] = [Self::None, Self::Lz4, Self::Zstd];
 
-    pub fn name(self) -> &'static str {
-        self.into()
-    }
-
     pub fn to_raw(self) -> u8 {
         self as u8
     }
@@ -39,25 +34,6 @@ impl Codec {
     /// Decodes an untrusted value.
     pub fn from_raw(raw: u32) -> Option<Self> {
         Self::ALL.into_iter().find(|codec| u32::from(codec.to_raw()) == raw)
-    }
-}
-
-impl fmt::Display for Codec {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("`{0}` is not a codec: write lz4 or zstd")]
-pub struct ParseCodecError(String);
-
-impl FromStr for Codec {
-    type Err = ParseCodecError;
-
-    fn from_str(text: &str) -> Result<Self, ParseCodecError> {
-        let found = Self::ALL.into_iter().find(|codec| codec.name() == text);
-        found.ok_or_else(|| ParseCodecError(text.to_owned()))
     }
 }
 

@@ -4,6 +4,7 @@
 //! the factors were drawn, their fingerprints are equal with a probability of at most 2^-127.
 
 use super::field::double;
+use super::portable::add;
 
 /// Max bytes that one fingerprint covers.
 pub(crate) const WINDOW_BYTES: usize = 256 << 10;
@@ -55,11 +56,6 @@ fn combine<const BYTES: usize>(bytes: &[u8], factors: &[u8; ROWS_MAX]) -> [u8; B
         }
     }
     sum
-}
-
-#[inline(always)]
-fn add<const BYTES: usize>(sum: &mut [u8; BYTES], row: &[u8; BYTES]) {
-    sum.iter_mut().zip(row).for_each(|(sum, byte)| *sum ^= byte);
 }
 
 #[cfg(test)]

@@ -40,18 +40,12 @@ pub(super) fn invert(mut matrix: Vec<Row>) -> Option<Vec<Row>> {
         for row in (0..size).filter(|row| *row != column) {
             let factor = matrix[row][column];
             for matrix in [&mut matrix, &mut result] {
-                let (source, target) = row_pair(matrix, column, row);
+                let [source, target] = matrix.get_disjoint_mut([column, row]).expect("the rows differ");
                 target.iter_mut().zip(source).for_each(|(value, other)| *value ^= multiply(*other, factor));
             }
         }
     }
     Some(result)
-}
-
-/// Borrows row `source` immutably and row `target` mutably.
-fn row_pair(matrix: &mut [Row], source: usize, target: usize) -> (&Row, &mut Row) {
-    let (low, high) = matrix.split_at_mut(source.max(target));
-    if source < target { (&low[source], &mut high[0]) } else { (&high[0], &mut low[target]) }
 }
 
 #[cfg(test)]

@@ -64,6 +64,6 @@ fn doubled(block: [u8; BLOCK_BYTES]) -> [u8; BLOCK_BYTES] {
 }
 
 #[inline(always)]
-fn add(sum: &mut [u8; BLOCK_BYTES], block: &[u8; BLOCK_BYTES]) {
+pub(super) fn add<const BYTES: usize>(sum: &mut [u8; BYTES], block: &[u8; BYTES]) {
     sum.iter_mut().zip(block).for_each(|(sum, byte)| *sum ^= byte);
 }
