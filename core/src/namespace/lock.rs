@@ -88,23 +88,13 @@ impl FileLock {
 pub fn set_range(held: &[HeldRange], range: LockRange, to: Option<HeldRange>) -> Vec<HeldRange> {
     let mut merged: Vec<HeldRange> = Vec::with_capacity(held.len() + 2);
     let mut pieces: Vec<HeldRange> = Vec::with_capacity(held.len() + 2);
-    for one in held {
-        let Some(before) = range.first.checked_sub(1).and_then(|last| LockRange::new(one.range.first, last))
-        else {
-            continue;
-        };
-        let last = before.last.min(one.range.last);
-        pieces.push(HeldRange { range: LockRange { last, ..before }, ..*one });
-    }
+    let cut = |one: &HeldRange, first: u64, last: u64| {
+        let range = LockRange::new(first.max(one.range.first), last.min(one.range.last))?;
+        Some(HeldRange { range, ..*one })
+    };
+    pieces.extend(held.iter().filter_map(|one| cut(one, 0, range.first.checked_sub(1)?)));
     pieces.extend(to.map(|to| HeldRange { range, ..to }));
-    for one in held {
-        let Some(after) = range.last.checked_add(1).and_then(|first| LockRange::new(first, one.range.last))
-        else {
-            continue;
-        };
-        let first = after.first.max(one.range.first);
-        pieces.push(HeldRange { range: LockRange { first, ..after }, ..*one });
-    }
+    pieces.extend(held.iter().filter_map(|one| cut(one, range.last.checked_add(1)?, u64::MAX)));
     for one in pieces {
         match merged.last_mut() {
             Some(before) if before.exclusive == one.exclusive && before.range.touches(one.range) => {
