@@ -112,14 +112,7 @@ impl RealDisk {
     fn on(path: &Path, directory: File, is_read_only: bool) -> Self {
         // After a lazy unmount, `path` leads to the file system below the disk.
         let pinned = descriptor_path(&directory);
-        let root = Root {
-            path: if pinned.is_dir() { pinned } else { path.to_owned() },
-            directory,
-            is_read_only,
-            gate: Gate::default(),
-            failures: SyncFailures::default(),
-            protected: Mutex::default(),
-        };
+        let root = Root::new(if pinned.is_dir() { pinned } else { path.to_owned() }, directory, is_read_only);
         Self { root: Some(Arc::new(root)), pool: ThreadPool::new(IO_THREADS_MAX) }
     }
 
@@ -182,6 +175,11 @@ fn lock_within(directory: &File, wait: Duration) -> rustix::io::Result<()> {
 }
 
 impl Root {
+    fn new(path: PathBuf, directory: File, is_read_only: bool) -> Self {
+        let failures = SyncFailures::default();
+        Self { path, directory, is_read_only, gate: Gate::default(), failures, protected: Mutex::default() }
+    }
+
     /// Validates a relative path and joins it to the data directory.
     fn full_path(&self, path: &str) -> Result<PathBuf, DiskError> {
         path::check(path)?;

@@ -95,10 +95,11 @@ impl Deref for RealEnv {
     }
 }
 
+#[derive(Clone)]
 struct RealMachine {
     disk: Arc<dyn Disk>,
     file_system: u64,
-    net: TcpNet<Tcp>,
+    net: Arc<TcpNet<Tcp>>,
     runtime: Handle,
     compute: ThreadPool,
     long_jobs: ThreadPool,
@@ -109,16 +110,7 @@ struct RealMachine {
 impl RealMachine {
     /// The same machine, on a network without a credential.
     fn with_new_net(&self) -> Self {
-        Self {
-            disk: self.disk.clone(),
-            file_system: self.file_system,
-            net: TcpNet::new(Tcp),
-            runtime: self.runtime.clone(),
-            compute: self.compute.clone(),
-            long_jobs: self.long_jobs.clone(),
-            log: self.log.clone(),
-            halt: self.halt.clone(),
-        }
+        Self { net: Arc::new(TcpNet::new(Tcp)), ..self.clone() }
     }
 }
 
@@ -210,7 +202,7 @@ impl RealEnv {
     fn assemble(disk: RealDisk, halt: Halt) -> Result<Self, StartError> {
         draw_seed().map_err(|error| StartError::Entropy { what: error.to_string() })?;
         let threads = std::thread::available_parallelism().map_or(1, |count| count.get());
-        let (net, log) = (TcpNet::new(Tcp), Arc::new(Log::start()));
+        let (net, log) = (Arc::new(TcpNet::new(Tcp)), Arc::new(Log::start()));
         net.keyring().log_refusals_to(log.clone());
         Ok(Self::on(RealMachine {
             file_system: disk.file_system(),
@@ -268,7 +260,7 @@ impl Machine for RealMachine {
     }
 
     fn net(&self) -> &dyn Net {
-        &self.net
+        &*self.net
     }
 
     fn rng(&self, _purpose: &'static str, _key: u64) -> ChaCha8Rng {

@@ -3,7 +3,7 @@
 //! `create_dir` opens the directory that is at the path then. All other calls go through that descriptor, so that the
 //! owner of a directory above it cannot put another in its place.
 
-use super::{DIRECTORY_MODE, IO_THREADS_MAX, RealDisk, Root, SyncFailures, descriptor_path, lock_within};
+use super::{DIRECTORY_MODE, IO_THREADS_MAX, RealDisk, Root, descriptor_path, lock_within};
 use crate::pool::ThreadPool;
 use mooseng_core::env::{self, Disk, DiskError, DiskSpace, OpenMode, async_trait};
 use mooseng_core::sync::Mutex;
@@ -62,14 +62,7 @@ impl CacheLocation {
                 locked => locked?,
             }
             let path = descriptor_path(&directory);
-            return Ok(Arc::new(Root {
-                path,
-                directory,
-                gate: Default::default(),
-                failures: SyncFailures::default(),
-                protected: Mutex::default(),
-                is_read_only: false,
-            }));
+            return Ok(Arc::new(Root::new(path, directory, false)));
         }
         Err(io::Error::other("in use by too many processes"))
     }
