@@ -12,16 +12,16 @@ use super::removal::open_unforgotten;
 use super::subtree::Subtree;
 use bytes::Bytes;
 use fuser::{
-    Errno, FileAttr, FileHandle, FileType, Generation, INodeNo, ReplyAttr, ReplyCreate, ReplyDirectoryPlus,
-    ReplyEmpty, ReplyEntry, ReplyXattr, Request,
+    Errno, FileAttr, FileHandle, FileType, Generation, INodeNo, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyXattr, Request,
 };
 use futures::FutureExt;
 use futures::future::{Either, select};
 use mooseng_client::mount::{FsError, HandleId, ListEntry};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, Caller, FileKind, Name, Op};
-use mooseng_core::telemetry::Span;
-use mooseng_machine::{LogLevel, RealEnv};
+use mooseng_core::telemetry::{Counter, Span};
+use mooseng_machine::{LogLevel, RECORDER, RealEnv};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -70,7 +70,6 @@ pub(super) struct Adapter {
     pub(super) env: RealEnv,
     pub(super) mount: MountRef,
     pub(super) kernel: Arc<Kernel>,
-    pub(super) paths: Arc<Paths>,
     pub(super) lock_calls: Arc<LockCalls>,
     /// Leads to [`open_unforgotten`].
     pub(super) removed_inodes: UnboundedSender<InodeId>,
@@ -92,7 +91,7 @@ impl Adapter {
         runtime: runtime::Handle,
         config: &super::FuseConfig,
     ) -> Self {
-        let kernel = Arc::new(Kernel::new(runtime.clone(), mount.numbers().clone()));
+        let kernel = Arc::new(Kernel::new(runtime.clone(), mount.numbers().clone(), paths));
         if let Some(cache) = mount.cache() {
             cache.set_listener(kernel.clone());
         }
@@ -102,7 +101,6 @@ impl Adapter {
             env,
             mount,
             kernel,
-            paths,
             lock_calls: Arc::default(),
             removed_inodes,
             maps_direct_handles: false,
@@ -265,18 +263,12 @@ pub(super) type EntryKey = Result<(InodeId, Name), FsError>;
 pub(super) struct Replier {
     mount: MountRef,
     kernel: Arc<Kernel>,
-    paths: Arc<Paths>,
     direct_io: bool,
 }
 
 impl Adapter {
     pub(super) fn replier(&self) -> Replier {
-        Replier {
-            mount: self.mount.clone(),
-            kernel: self.kernel.clone(),
-            paths: self.paths.clone(),
-            direct_io: self.direct_io,
-        }
+        Replier { mount: self.mount.clone(), kernel: self.kernel.clone(), direct_io: self.direct_io }
     }
 }
 
@@ -399,7 +391,7 @@ impl Replier {
             let ttls = self.ttls(&mut guard, &entry_key, attr);
             match &entry_key {
                 Ok(entry) if attr.kind != FileKind::Directory => {
-                    self.paths.record_listed(entry.clone(), attr.inode, || self.mount.open_inodes());
+                    self.kernel.paths.record_listed(entry.clone(), attr.inode, || self.mount.open_inodes());
                 }
                 _ => self.record_path(&entry_key, attr),
             }
@@ -421,7 +413,7 @@ impl Replier {
 
     fn record_path(&self, entry_key: &EntryKey, attr: &Attr) {
         if let Ok(entry) = entry_key {
-            self.paths.record(entry, attr.inode, || self.mount.open_inodes());
+            self.kernel.paths.record(entry, attr.inode, || self.mount.open_inodes());
         }
     }
 
@@ -454,6 +446,16 @@ pub(super) fn reply_xattr(reply: ReplyXattr, size: u32, result: Result<Bytes, Er
         Ok(bytes) if size == 0 => reply.size(bytes.len() as u32),
         Ok(bytes) if bytes.len() <= size as usize => reply.data(&bytes),
         Ok(_) => reply.error(Errno::ERANGE),
+        Err(error) => reply.error(error),
+    }
+}
+
+pub(super) fn reply_read(reply: ReplyData, result: Result<Bytes, Errno>) {
+    match result {
+        Ok(bytes) => {
+            RECORDER.count(Counter::MountRead, bytes.len() as u64);
+            reply.data(&bytes);
+        }
         Err(error) => reply.error(error),
     }
 }

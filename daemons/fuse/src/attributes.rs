@@ -25,18 +25,16 @@ impl Adapter {
             return self.get_view_attributes(request, number, reply);
         }
         let kernel = self.kernel.clone();
-        let paths = self.paths.clone();
         let process = Process::of(request);
         let work = move |mount: MountRef, caller| {
             let kernel = kernel.clone();
-            let paths = paths.clone();
             async move {
                 let inode = mount.inode(number)?;
                 let found = mount.getattr(&caller, inode).await;
                 let Ok(current) = found else { return mount.or_removed(inode, found, Ok) };
                 if mount.known().may_have_moved(&current) {
                     let caller = mount.on_behalf_of(&caller);
-                    Box::pin(moves::follow(&mount, paths.mount_point(), &caller, &current)).await?;
+                    Box::pin(moves::follow(&mount, kernel.paths.mount_point(), &caller, &current)).await?;
                 }
                 let Some(FileHandle(handle)) = handle else { return Ok(current) };
                 growth::raise_size(&mount, &kernel, number, HandleId(handle)).await;

@@ -8,7 +8,6 @@
 //! Each number has 8 bytes, little-endian. A mount without a disk cache replies EOPNOTSUPP.
 
 use super::adapter::{Adapter, MountRef, reply_xattr};
-use super::privilege::Checked;
 use bytes::Bytes;
 use fuser::{Errno, INodeNo, ReplyXattr, Request};
 use mooseng_client::disk_cache::DiskCacheStats;
@@ -86,8 +85,6 @@ impl Adapter {
         };
         let wanted = parse(command).ok_or(FsError::Unsupported);
         // The kernel checks no permission for `system.` attributes.
-        self.serve_checked(request, Checked::Nothing, wanted, work, move |result| {
-            reply_xattr(reply, size, result)
-        });
+        self.serve_with(request, wanted, work, move |result| reply_xattr(reply, size, result));
     }
 }

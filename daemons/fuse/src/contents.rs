@@ -3,7 +3,7 @@
 //! Pages enter the cache only under a lease on the file, and stay as long as that. Beside a writer no lease lasts, so a
 //! handle that is opened while another client has the file open for writing bypasses the page cache.
 
-use super::adapter::{Adapter, MountRef};
+use super::adapter::{Adapter, MountRef, reply_read};
 use super::appends::UncertainWrite;
 use super::convert::open_mode;
 use super::growth::raise_size;
@@ -13,7 +13,6 @@ use super::process::Process;
 use super::reloads::Thread;
 use super::size_checks::SizeCheck;
 use super::sizes::{StoreLock, WriteStart};
-use super::tracing::count_read;
 use bytes::Bytes;
 use fuser::{
     Errno, FileHandle, FopenFlags, INodeNo, LockOwner, OpenFlags, ReplyData, ReplyOpen, ReplyWrite, Request,
@@ -236,12 +235,8 @@ impl Adapter {
             let exited = process.exited().map(|()| Errno::EINTR);
             select(pin!(deadline_or_signal), pin!(exited)).await.factor_first().0
         };
-        self.serve_until(request, Checked::Nothing, interrupted, work, move |result| match result {
-            Ok(bytes) => {
-                count_read(&bytes);
-                reply.data(&bytes);
-            }
-            Err(error) => reply.error(error),
+        self.serve_until(request, Checked::Nothing, interrupted, work, move |result| {
+            reply_read(reply, result)
         });
     }
 

@@ -24,7 +24,8 @@ use fuser::{
 };
 use mooseng_client::mount::{FsError, HandleId, NewFile, NewOwner, ViewFile, WriteMode};
 use mooseng_core::namespace::{self, Access, AttrChange, Caller, LockKind, Op, Refusal, Target};
-use mooseng_machine::LogLevel;
+use mooseng_core::telemetry::Counter;
+use mooseng_machine::{LogLevel, RECORDER};
 use rustix::fs::OFlags;
 use std::ffi::OsStr;
 use std::io;
@@ -440,7 +441,7 @@ impl Filesystem for Adapter {
         reply: ReplyWrite,
     ) {
         let _span = self.trace("write", ino);
-        self.count_written(data);
+        RECORDER.count(Counter::MountWritten, data.len() as u64);
         // Write-back of a mapped page goes to its own offset, even with O_APPEND.
         let mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let route = if mapped { IoRoute::Mapped } else { IoRoute::of(lock_owner, flags) };

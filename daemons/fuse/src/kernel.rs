@@ -15,6 +15,7 @@ use super::name_drops::{self, StaleNames};
 use super::notifier::Notifier;
 use super::numbers::InodeNumbers;
 use super::page_drops::{PendingDrop, PendingDrops};
+use super::paths::Paths;
 use super::reloads::{Reloads, Thread};
 use super::rename_races::RenameRaces;
 use super::sizes::KernelSizes;
@@ -48,6 +49,7 @@ const RELOADED_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Kernel {
     runtime: runtime::Handle,
     numbers: Arc<InodeNumbers>,
+    pub(super) paths: Arc<Paths>,
     /// Replies are not cacheable until this is set.
     notifier: OnceLock<Arc<Notifier>>,
     /// The number of the mount in the mount table.
@@ -65,11 +67,12 @@ pub(super) struct Kernel {
 }
 
 impl Kernel {
-    pub(super) fn new(runtime: runtime::Handle, numbers: Arc<InodeNumbers>) -> Self {
+    pub(super) fn new(runtime: runtime::Handle, numbers: Arc<InodeNumbers>, paths: Arc<Paths>) -> Self {
         Self {
             runtime,
             views: Views::new(numbers.clone()),
             numbers,
+            paths,
             notifier: OnceLock::new(),
             device: OnceLock::new(),
             cache: Mutex::default(),

@@ -46,9 +46,9 @@ impl Adapter {
             return self.look_up_views(request, parent, reply);
         }
         let kernel = self.kernel.clone();
-        let (thread, paths) = (Process::of(request), self.paths.clone());
+        let thread = Process::of(request);
         let work = move |mount: MountRef, caller, entry: Entry| {
-            let (kernel, paths) = (kernel.clone(), paths.clone());
+            let kernel = kernel.clone();
             async move {
                 let found = mount.lookup(&caller, entry.0, entry.1.clone()).await;
                 let Ok(Attr { inode, kind, .. }) = found else {
@@ -72,8 +72,8 @@ impl Adapter {
                 if !kernel.renames.refuse(thread, revalidated, Instant::now()) {
                     if kind == FileKind::Directory {
                         tokio::spawn(async move {
-                            super::moves::follow_after_rename(&mount, paths.mount_point(), &caller, inode)
-                                .await;
+                            let point = kernel.paths.mount_point();
+                            super::moves::follow_after_rename(&mount, point, &caller, inode).await;
                         });
                     }
                     return found;
@@ -95,11 +95,9 @@ impl Adapter {
             }
             self.kernel.before_rename(&source, &target, exchanges(op));
         }
-        let paths = self.paths.clone();
         let kernel = self.kernel.clone();
         let removed_inodes = self.removed_inodes.clone();
         let work = move |mount: MountRef, caller, op: Op| {
-            let paths = paths.clone();
             let kernel = kernel.clone();
             let removed_inodes = removed_inodes.clone();
             async move {
@@ -125,7 +123,7 @@ impl Adapter {
                 match (&changed, source, target) {
                     (Ok(_), Some(source), Some(target)) => {
                         mount.known().rename(&source, &target, exchanges(&op));
-                        paths.rename(source, target, exchanges(&op));
+                        kernel.paths.rename(source, target, exchanges(&op));
                     }
                     (Ok(_), Some(source), None) => mount.known().unlink(&source),
                     _ => {}

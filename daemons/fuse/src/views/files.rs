@@ -1,8 +1,7 @@
 //! Opens and reads the files of views.
 
 use super::nodes::{Known, Role};
-use crate::adapter::{Adapter, MountRef};
-use crate::tracing::count_read;
+use crate::adapter::{Adapter, MountRef, reply_read};
 use fuser::{Errno, FileHandle, FopenFlags, INodeNo, ReplyData, ReplyEmpty, ReplyOpen, Request};
 use mooseng_client::mount::{AccessMode, FsError, ViewFile};
 use mooseng_core::history::View;
@@ -91,13 +90,7 @@ impl Adapter {
         let work = move |_, _, file: Option<Arc<ViewFile>>| async move {
             file.ok_or(FsError::BadHandle)?.read(offset, size as usize).await
         };
-        self.serve_with(request, self.view_file(number, handle), work, |result| match result {
-            Ok(bytes) => {
-                count_read(&bytes);
-                reply.data(&bytes);
-            }
-            Err(error) => reply.error(error),
-        });
+        self.serve_with(request, self.view_file(number, handle), work, |result| reply_read(reply, result));
     }
 
     pub(crate) fn release_view_file(&self, handle: FileHandle, reply: ReplyEmpty) {
