@@ -18,19 +18,6 @@ use std::collections::BTreeMap;
 const PARTS_MAX: u16 = 10_000;
 const PAGE_PARTS: usize = 1_000;
 
-/// The field of a type of s3s for the checksum of this algorithm.
-macro_rules! checksum_field {
-    ($value:expr, $algorithm:expr) => {
-        match $algorithm {
-            Algorithm::Crc(CrcKind::Crc32) => &mut $value.checksum_crc32,
-            Algorithm::Crc(CrcKind::Crc32c) => &mut $value.checksum_crc32c,
-            Algorithm::Crc(CrcKind::Crc64Nvme) => &mut $value.checksum_crc64nvme,
-            Algorithm::Sha1 => &mut $value.checksum_sha1,
-            Algorithm::Sha256 => &mut $value.checksum_sha256,
-        }
-    };
-}
-
 fn part_number(number: i32) -> S3Result<u16> {
     let valid = u16::try_from(number).ok().filter(|number| (1..=PARTS_MAX).contains(number));
     valid.ok_or_else(|| s3_error!(InvalidArgument, "partNumber: use 1 to {PARTS_MAX}"))
@@ -119,7 +106,7 @@ pub(super) async fn complete(
     objects: Objects,
     mut request: S3Request<CompleteMultipartUploadInput>,
 ) -> Reply<CompleteMultipartUploadOutput> {
-    let mut named = request.input.multipart_upload.take().and_then(|upload| upload.parts).unwrap_or_default();
+    let named = request.input.multipart_upload.take().and_then(|upload| upload.parts).unwrap_or_default();
     if !(1..=usize::from(PARTS_MAX)).contains(&named.len()) {
         return Err(s3_error!(MalformedXML, "name 1 to {PARTS_MAX} parts"));
     }
@@ -132,7 +119,7 @@ pub(super) async fn complete(
     let digest = md5.finalize();
 
     let id = &input.upload_id;
-    let info = match object_checksum(&objects, &request, &location, &mut named).await {
+    let info = match object_checksum(&objects, &request, &location, &named).await {
         Ok(headers) => {
             let completion = Completion { parts, digest, headers, condition };
             objects.complete_upload(&location, id, completion).await.map_err(refusal)?
@@ -162,7 +149,7 @@ async fn object_checksum(
     objects: &Objects,
     request: &S3Request<CompleteMultipartUploadInput>,
     location: &Location,
-    named: &mut [CompletedPart],
+    named: &[CompletedPart],
 ) -> S3Result<BTreeMap<String, String>> {
     let id = &request.input.upload_id;
     let Some(rule) = upload_checksum(objects, location, id).await? else { return Ok(BTreeMap::new()) };
@@ -190,7 +177,7 @@ async fn part_checksums(
     location: &Location,
     id: &str,
     algorithm: Algorithm,
-    named: &mut [CompletedPart],
+    named: &[CompletedPart],
 ) -> S3Result<Vec<(Option<String>, u64)>> {
     let mut stored = BTreeMap::new();
     loop {
@@ -204,15 +191,21 @@ async fn part_checksums(
             break;
         }
     }
-    let compare = |part: &mut CompletedPart| {
+    let compare = |part: &CompletedPart| {
         let (number, etag) = identify(part)?;
-        let given = checksum_field!(part, algorithm).take();
+        let given = match algorithm {
+            Algorithm::Crc(CrcKind::Crc32) => &part.checksum_crc32,
+            Algorithm::Crc(CrcKind::Crc32c) => &part.checksum_crc32c,
+            Algorithm::Crc(CrcKind::Crc64Nvme) => &part.checksum_crc64nvme,
+            Algorithm::Sha1 => &part.checksum_sha1,
+            Algorithm::Sha256 => &part.checksum_sha256,
+        };
         match stored.get(&number) {
-            Some((own, checksum, size)) if *own == etag && (given.is_none() || given == *checksum) => {
+            Some((own, checksum, size)) if *own == etag && (given.is_none() || given == checksum) => {
                 Ok((checksum.clone(), *size))
             }
             _ => Err(refusal(Error::InvalidPart)),
         }
     };
-    named.iter_mut().map(compare).collect()
+    named.iter().map(compare).collect()
 }
