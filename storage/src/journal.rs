@@ -41,20 +41,13 @@ pub struct JournalConfig {
     pub segment_bytes: u64,
     /// Max batch size. A larger append gets a batch of its own.
     pub batch_bytes_max: usize,
-    /// Queued bytes at which [`Journal::wait_for_capacity`] starts to wait.
-    pub queue_bytes_max: usize,
     /// The disk's atomic write unit: a power of two from 512 to 65,536.
     pub sector_bytes: u32,
 }
 
 impl Default for JournalConfig {
     fn default() -> Self {
-        Self {
-            segment_bytes: 64 << 20,
-            batch_bytes_max: 4 << 20,
-            queue_bytes_max: 64 << 20,
-            sector_bytes: 4096,
-        }
+        Self { segment_bytes: 64 << 20, batch_bytes_max: 4 << 20, sector_bytes: 4096 }
     }
 }
 

@@ -557,7 +557,6 @@ pub(super) fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     config.journal = JournalConfig {
         segment_bytes: knobs.segment_bytes,
         batch_bytes_max: knobs.batch_bytes_max as usize,
-        queue_bytes_max: knobs.journal_queue_bytes_max as usize,
         sector_bytes: knobs.sector_bytes,
     };
     config.rpc.clients.connections_max = knobs.rpc_connections_max as usize;

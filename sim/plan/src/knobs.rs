@@ -80,7 +80,6 @@ impl Topology {
 pub struct Knobs {
     pub segment_bytes: u64,
     pub batch_bytes_max: u64,
-    pub journal_queue_bytes_max: u64,
     pub sector_bytes: u32,
 
     pub tick_ms: u64,
@@ -177,7 +176,6 @@ impl Default for Knobs {
         Self {
             segment_bytes: 4 << 20,
             batch_bytes_max: 1 << 20,
-            journal_queue_bytes_max: 16 << 20,
             sector_bytes: 4096,
             tick_ms: 50,
             heartbeat_ticks: 2,
@@ -247,10 +245,13 @@ impl Knobs {
         let deadline_ms = *rng.pick(&[500, 2_000, default.deadline_ms]);
         let long_deadline = low_limits || deadline_ms == default.deadline_ms;
         let concurrency = *rng.pick(&[1, 1, 2, 8]);
+        let segment_bytes = *rng.pick(&[16 << 10, 64 << 10, 256 << 10, default.segment_bytes]);
+        let batch_bytes_max = *rng.pick(&[4 << 10, 64 << 10, default.batch_bytes_max]);
+        // A removed knob drew here. Without this draw, every seed would give another plan.
+        rng.word();
         let mut knobs = Self {
-            segment_bytes: *rng.pick(&[16 << 10, 64 << 10, 256 << 10, default.segment_bytes]),
-            batch_bytes_max: *rng.pick(&[4 << 10, 64 << 10, default.batch_bytes_max]),
-            journal_queue_bytes_max: *rng.pick(&[64 << 10, 1 << 20, default.journal_queue_bytes_max]),
+            segment_bytes,
+            batch_bytes_max,
             sector_bytes: *rng.pick(&[512, 4096, 4096]),
             lease_ms: *rng.pick(&[100, default.lease_ms, default.lease_ms]),
             lease_reads: rng.chance(750_000),
@@ -332,7 +333,6 @@ impl Knobs {
         let at_least_one = [
             ("segment_bytes", self.segment_bytes),
             ("batch_bytes_max", self.batch_bytes_max),
-            ("journal_queue_bytes_max", self.journal_queue_bytes_max),
             ("sector_bytes", u64::from(self.sector_bytes)),
             ("tick_ms", self.tick_ms),
             ("heartbeat_ticks", u64::from(self.heartbeat_ticks)),

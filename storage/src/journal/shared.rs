@@ -68,14 +68,12 @@ pub(super) struct JournalShared {
     pub(super) directory: String,
     pub(super) append_bytes_max: usize,
     batch_bytes_max: usize,
-    queue_bytes_max: usize,
     inner: Mutex<SharedJournalState>,
 }
 
 #[derive(Default)]
 struct SharedJournalState {
     queue: VecDeque<Item>,
-    queue_bytes: usize,
     /// Why the journal stopped, if it has.
     stopped: Option<String>,
     closed: bool,
@@ -87,7 +85,6 @@ struct SharedJournalState {
     log: LogState,
     writer: Option<Waker>,
     allocator: Option<Waker>,
-    capacity_waiters: Vec<Waker>,
 }
 
 impl SharedJournalState {
@@ -134,20 +131,6 @@ fn park<T>(waker: &mut Option<Waker>, context: &Context<'_>) -> Poll<T> {
 }
 
 impl Journal {
-    /// Resolves when less than `queue_bytes_max` is queued, or the journal has stopped. Provides backpressure
-    /// for callers that do not await each append.
-    pub fn wait_for_capacity(&self) -> impl Future<Output = ()> + Send + 'static {
-        let shared = self.shared.clone();
-        poll_fn(move |context| {
-            let mut inner = shared.inner.lock();
-            if inner.queue_bytes < shared.queue_bytes_max || inner.stopped.is_some() {
-                return Poll::Ready(());
-            }
-            inner.capacity_waiters.push(context.waker().clone());
-            Poll::Pending
-        })
-    }
-
     /// A lower bound on the journal bytes retained because `stream` has not released its records.
     pub fn pinned_bytes(&self, stream: StreamId) -> u64 {
         let inner = self.shared.inner.lock();
@@ -182,7 +165,6 @@ impl JournalShared {
             directory: directory.to_owned(),
             append_bytes_max: batcher::append_bytes_max(config.segment_bytes, config.sector_bytes),
             batch_bytes_max: config.batch_bytes_max,
-            queue_bytes_max: config.queue_bytes_max,
             inner: Mutex::new(SharedJournalState { log, ..SharedJournalState::default() }),
         }
     }
@@ -206,7 +188,6 @@ impl JournalShared {
         if let Some(why) = &inner.stopped {
             return Err(stopped(why));
         }
-        inner.queue_bytes += bytes;
         inner.queue.push_back(Item { request, bytes, done });
         wake(&mut inner.writer);
         Ok(receiver)
@@ -263,12 +244,7 @@ impl JournalShared {
         let batch_bytes_max = if one_only { 0 } else { self.batch_bytes_max };
         let lengths = inner.queue.iter().map(|item| item.bytes);
         let count = batcher::next(lengths, batch_bytes_max, left)?;
-        let items: Vec<Item> = inner.queue.drain(..count).collect();
-        inner.queue_bytes -= items.iter().map(|item| item.bytes).sum::<usize>();
-        if inner.queue_bytes < self.queue_bytes_max {
-            inner.capacity_waiters.drain(..).for_each(Waker::wake);
-        }
-        Some(items)
+        Some(inner.queue.drain(..count).collect())
     }
 
     /// The first needed segment, and whether that value still has to be persisted.
@@ -359,8 +335,6 @@ impl JournalShared {
         let mut inner = self.inner.lock();
         inner.stopped.get_or_insert_with(|| why.to_owned());
         let queue = std::mem::take(&mut inner.queue);
-        inner.queue_bytes = 0;
-        inner.capacity_waiters.drain(..).for_each(Waker::wake);
         wake(&mut inner.allocator);
         wake(&mut inner.writer);
         drop(inner);

@@ -38,12 +38,7 @@ const DIRECTORY: &str = "MOOSENG_KILL_TEST_DIRECTORY";
 const JOURNAL: &str = "journal";
 
 fn config() -> JournalConfig {
-    JournalConfig {
-        segment_bytes: 256 << 10,
-        batch_bytes_max: 64 << 10,
-        queue_bytes_max: 1 << 20,
-        sector_bytes: 4_096,
-    }
+    JournalConfig { segment_bytes: 256 << 10, batch_bytes_max: 64 << 10, sector_bytes: 4_096 }
 }
 
 #[test]

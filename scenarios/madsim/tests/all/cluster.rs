@@ -16,12 +16,7 @@ const SERVERS: u64 = 3;
 /// The sector size matches the simulated disk. Segments and snapshots are small, so that a story rotates
 /// both.
 fn journal() -> JournalConfig {
-    JournalConfig {
-        segment_bytes: 64 << 10,
-        batch_bytes_max: 16 << 10,
-        queue_bytes_max: 1 << 20,
-        sector_bytes: 512,
-    }
+    JournalConfig { segment_bytes: 64 << 10, batch_bytes_max: 16 << 10, sector_bytes: 512 }
 }
 
 fn address(number: u64) -> Address {

@@ -28,12 +28,7 @@ const STEPS: [JournalStep; 4] =
     [JournalStep::Pair, JournalStep::Large, JournalStep::Both, JournalStep::Release];
 
 fn config() -> JournalConfig {
-    JournalConfig {
-        segment_bytes: 8 << 10,
-        batch_bytes_max: 4 << 10,
-        queue_bytes_max: 64 << 10,
-        sector_bytes: 512,
-    }
+    JournalConfig { segment_bytes: 8 << 10, batch_bytes_max: 4 << 10, sector_bytes: 512 }
 }
 
 /// One record, as it was appended.

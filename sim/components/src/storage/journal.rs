@@ -8,7 +8,6 @@ use super::journal_image::{DATA_BYTES, JournalImage, Verdict};
 use crate::{Checked, Trial, ensure, swarm};
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::channel::oneshot;
 use futures::future::BoxFuture;
 use mooseng_core::random::Rng;
 use mooseng_sim_machine::OperationKind;
@@ -40,18 +39,9 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
             damage(host, &mut model);
         }
         let Some(journal) = open(host, &config, &mut model)? else { return Ok(()) };
-        let (replies, waiters, config) = (VecDeque::new(), Vec::new(), config.clone());
-        JournalDriver {
-            host,
-            model: &mut model,
-            journal,
-            config,
-            streams,
-            replies,
-            waiters,
-            unneeded_below: 0,
-        }
-        .run(&weights)
+        let (replies, config) = (VecDeque::new(), config.clone());
+        JournalDriver { host, model: &mut model, journal, config, streams, replies, unneeded_below: 0 }
+            .run(&weights)
     })
 }
 
@@ -59,7 +49,6 @@ fn draw_config(host: &mut Host<'_>) -> JournalConfig {
     JournalConfig {
         segment_bytes: *host.rng.pick(&[8 << 10, 8 << 10, 12 << 10, 24 << 10]),
         batch_bytes_max: *host.rng.pick(&[1, 2_000, 1 << 20]),
-        queue_bytes_max: *host.rng.pick(&[RECORD_HEADER_BYTES, 1_000, 10_000]),
         sector_bytes: *host.rng.pick(&[512, 512, 1_024, 4_096]),
     }
 }
@@ -206,8 +195,6 @@ struct JournalDriver<'a, 'b> {
     streams: u64,
     /// One for each queued request.
     replies: VecDeque<BoxFuture<'static, Result<Position, StorageError>>>,
-    /// Tasks that wait for capacity.
-    waiters: Vec<oneshot::Receiver<()>>,
     /// Releases have freed the segments before this position.
     unneeded_below: u64,
 }
@@ -272,8 +259,7 @@ impl JournalDriver<'_, '_> {
     }
 
     fn append(&mut self) -> Checked {
-        let (older, longest) =
-            (self.model.queued.len(), self.journal.append_bytes_max() - RECORD_HEADER_BYTES);
+        let longest = self.journal.append_bytes_max() - RECORD_HEADER_BYTES;
         for _ in 0..=self.host.up_to(&[0, 0, 4]) {
             let host = &mut *self.host;
             let lengths = match host.rng.below(12) {
@@ -289,12 +275,6 @@ impl JournalDriver<'_, '_> {
             let reply = self.journal.append(stream, records.clone()).boxed();
             self.submit(QueuedRequest::Append(stream, records), reply)?;
         }
-        // The writer may have taken the older requests off its queue.
-        let has_capacity = self.journal.wait_for_capacity().now_or_never().is_some();
-        let queued = self.model.queued.iter().skip(if has_capacity { older } else { 0 });
-        let bytes: usize = queued.map(QueuedRequest::bytes).sum();
-        ensure!(has_capacity == (bytes < self.config.queue_bytes_max), "wrong backpressure at {bytes} bytes");
-        self.waiters.push(self.host.spawn(self.journal.wait_for_capacity()));
         Ok(())
     }
 
@@ -333,10 +313,6 @@ impl JournalDriver<'_, '_> {
         self.host.check_idle()?;
         ensure!(!self.host.turn(self.host.sim.now() + IDLE)?, "the journal never becomes idle");
         ensure!(self.replies.is_empty(), "a request got no reply");
-        ensure!(
-            self.waiters.drain(..).all(|mut task| task.try_recv() == Ok(Some(()))),
-            "a task waits for capacity"
-        );
         let prepared = image.segments.range(image.active + 1..).count();
         ensure!(prepared > 0, "no segment is prepared");
         let oldest = image.segments.values().flatten().next();

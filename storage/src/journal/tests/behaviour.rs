@@ -71,23 +71,6 @@ fn an_empty_append_waits_for_those_before_it() {
     });
 }
 
-#[test]
-fn a_full_queue_applies_backpressure() {
-    with_new_journal(&config(), async |_, journal| {
-        assert!(poll_immediate(pin!(journal.wait_for_capacity())).await.is_some());
-        let appends: Vec<_> =
-            (0..20).map(|number| journal.append(STREAM, vec![Bytes::from(vec![number; 1_000])])).collect();
-        assert!(
-            poll_immediate(pin!(journal.wait_for_capacity())).await.is_none(),
-            "20 KB queued, limit 8 KiB"
-        );
-        journal.wait_for_capacity().await;
-        let positions: Vec<Position> = join_all(appends).await.into_iter().map(Result::unwrap).collect();
-        assert!(positions.is_sorted());
-        assert!(poll_immediate(pin!(journal.wait_for_capacity())).await.is_some());
-    });
-}
-
 /// A slow stream pins segments. Once it releases them they are reused, and disk usage stays low.
 #[test]
 fn released_segments_are_reused() {

@@ -15,7 +15,7 @@ use std::time::Duration;
 pub(super) const DIRECTORY: &str = "journal";
 
 pub(super) fn config() -> JournalConfig {
-    JournalConfig { segment_bytes: 8_192, batch_bytes_max: 2_048, queue_bytes_max: 8_192, sector_bytes: 512 }
+    JournalConfig { segment_bytes: 8_192, batch_bytes_max: 2_048, sector_bytes: 512 }
 }
 
 /// Generates record `number` of a stream. It encodes both, so it cannot be confused with another.
