@@ -11,7 +11,7 @@ use crate::cross_checksum::ContentId;
 use crate::history::View;
 use crate::id::{InodeId, PartId, ServerId, SliceId};
 use crate::identity::{Principal, Role};
-use crate::random::Rng;
+use crate::random::{Rng, first_word};
 use std::fmt;
 
 /// A secret.
@@ -145,8 +145,4 @@ impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Key(secret)")
     }
-}
-
-fn first_word(hash: &[u8; 32]) -> u64 {
-    u64::from_le_bytes(std::array::from_fn(|at| hash[at]))
 }

@@ -323,8 +323,7 @@ impl ServerId {
 
     /// The number of the bucket whose identity has this token. It does not reveal the token.
     pub fn of_bucket(token: &str) -> Self {
-        let hash = blake3::hash(token.as_bytes());
-        let word = u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at]));
+        let word = crate::random::first_word(blake3::hash(token.as_bytes()).as_bytes());
         Self(1 << Self::BUCKET_BITS | word >> (u64::BITS - Self::BUCKET_BITS))
     }
 

@@ -11,8 +11,12 @@ pub fn stream(seed: u64, purpose: &str, node: u64, key: u64) -> ChaCha8Rng {
 
 /// Returns a single random value for (seed, purpose, node, key), without creating a stream.
 pub fn once(seed: u64, purpose: &str, node: u64, key: u64) -> u64 {
-    let hash = hash(seed, purpose, node, key);
-    u64::from_le_bytes(std::array::from_fn(|index| hash[index]))
+    first_word(&hash(seed, purpose, node, key))
+}
+
+/// The first eight bytes of a hash, as a little-endian number.
+pub fn first_word(hash: &[u8; 32]) -> u64 {
+    u64::from_le_bytes(std::array::from_fn(|at| hash[at]))
 }
 
 fn hash(seed: u64, purpose: &str, node: u64, key: u64) -> [u8; 32] {

@@ -15,6 +15,7 @@ use mooseng_core::codec::Field;
 use mooseng_core::env::Address;
 use mooseng_core::id::ServerId;
 use mooseng_core::label::{DiskKind, Labels};
+use mooseng_core::random::first_word;
 use mooseng_core::setting::Drain;
 use mooseng_core::{fields, plant};
 use std::collections::BTreeMap;
@@ -78,8 +79,7 @@ pub struct HashedList<T> {
 }
 
 fn hash_of(encoded: &[u8]) -> u64 {
-    let hash = blake3::hash(encoded);
-    u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at]))
+    first_word(blake3::hash(encoded).as_bytes())
 }
 
 impl<T: Field + PartialEq> HashedList<T> {

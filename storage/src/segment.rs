@@ -9,7 +9,7 @@ use crate::field::is_zero;
 use bytes::{Bytes, BytesMut};
 use mooseng_core::env::{DiskError, Env, File};
 use mooseng_core::probe;
-use mooseng_core::random::Rng;
+use mooseng_core::random::{Rng, first_word};
 use std::sync::{Arc, LazyLock};
 
 pub(crate) const SECTOR_BYTES_MIN: u32 = 512;
@@ -67,8 +67,7 @@ pub(crate) fn are_valid_sizes(segment_bytes: u64, sector_bytes: u32) -> bool {
 
 /// Draws the random ID that all segments of a new journal or store carry.
 pub(crate) fn new_id(env: &Env, purpose: &'static str, directory: &str) -> [u8; 16] {
-    let hash = blake3::hash(directory.as_bytes());
-    let mut rng = env.rng(purpose, u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at])));
+    let mut rng = env.rng(purpose, first_word(blake3::hash(directory.as_bytes()).as_bytes()));
     (u128::from(rng.word()) | u128::from(rng.word()) << 64).to_le_bytes()
 }
 

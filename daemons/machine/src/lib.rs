@@ -33,6 +33,7 @@ use mooseng_core::env::{Authority, Clock, Disk, Env, Job, JobOutput, Machine, Ne
 use mooseng_core::event::Event;
 use mooseng_core::id::InodeId;
 use mooseng_core::identity::{Credential, IdentityError};
+use mooseng_core::random::first_word;
 use mooseng_core::telemetry::Recorder;
 use mooseng_net::proto::telemetry::ReportedEvent;
 use pool::ThreadPool;
@@ -54,10 +55,8 @@ const COMPUTE_BYTES_MIN: usize = 256 << 10;
 const LONG_JOB_BYTES_MIN: usize = 16 << 20;
 
 /// The measurements of this process. All its `Env`s, files and sockets share them.
-pub static RECORDER: LazyLock<Arc<Recorder>> = LazyLock::new(|| {
-    let seed = draw_seed().unwrap_or_default();
-    Arc::new(Recorder::new(u64::from_le_bytes(std::array::from_fn(|at| seed[at]))))
-});
+pub static RECORDER: LazyLock<Arc<Recorder>> =
+    LazyLock::new(|| Arc::new(Recorder::new(first_word(&draw_seed().unwrap_or_default()))));
 
 /// Runs the tasks of disk caches. On a hung disk even `close` can block, which must stop no other task.
 static CACHE_RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
@@ -269,8 +268,7 @@ impl Machine for RealMachine {
     }
 
     fn entropy(&self) -> Option<u64> {
-        let seed = draw_seed().expect("getrandom succeeded at startup");
-        Some(u64::from_le_bytes(std::array::from_fn(|at| seed[at])))
+        Some(first_word(&draw_seed().expect("getrandom succeeded at startup")))
     }
 
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) {
