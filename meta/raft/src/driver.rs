@@ -139,7 +139,7 @@ impl<M: StateMachine> RaftGroup<M> {
             config,
             replica,
             journal: init.journal,
-            persisting: Persisting::new(init.conditions.clone()),
+            persisting: Persisting::default(),
             disk_delays: DiskDelays::default(),
             waiting: VecDeque::new(),
             recent_hashes,
@@ -217,11 +217,6 @@ impl<M: StateMachine> RaftGroup<M> {
         self.offer_recovered();
         self.release();
         self.replica.conclude(now);
-    }
-
-    fn write(&mut self, records: Vec<bytes::Bytes>, durable: WriteKind) {
-        self.snapshots.logged_bytes += records.iter().map(|record| record.len() as u64).sum::<u64>();
-        self.persisting.begin(&self.env, &self.journal, self.stream(), records, durable);
     }
 
     fn durable(&mut self, durable: WriteKind, position: u64) {
