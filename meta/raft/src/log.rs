@@ -38,9 +38,9 @@ pub struct RaftLog {
     entries: VecDeque<Entry>,
     /// The unused end of the newest block.
     block: BytesMut,
-    hard_state: HardState,
-    conf_state: ConfState,
-    offer: Option<Offer>,
+    pub hard_state: HardState,
+    pub(crate) conf_state: ConfState,
+    pub(crate) offer: Option<Offer>,
     /// Set when raft-rs asks for a snapshot and none is usable.
     wanted: AtomicBool,
 }
@@ -60,18 +60,6 @@ impl RaftLog {
 
     pub fn last_term(&self) -> u64 {
         self.entries.back().map_or(self.base.1, |entry| entry.term)
-    }
-
-    pub fn hard_state(&self) -> &HardState {
-        &self.hard_state
-    }
-
-    pub fn set_hard_state(&mut self, hard_state: HardState) {
-        self.hard_state = hard_state;
-    }
-
-    pub fn set_conf_state(&mut self, conf_state: ConfState) {
-        self.conf_state = conf_state;
     }
 
     pub fn term_of(&self, index: u64) -> Option<u64> {
@@ -136,10 +124,6 @@ impl RaftLog {
         let term = self.term_of(index).expect("the compaction index is in the log");
         self.entries.drain(..(index - self.base.0) as usize);
         self.base = (index, term);
-    }
-
-    pub fn offer(&mut self, offer: Offer) {
-        self.offer = Some(offer);
     }
 
     /// Whether raft-rs has asked for an unavailable snapshot since the last call.
@@ -272,7 +256,7 @@ mod tests {
         assert!(log.snapshot(0, 2).is_err());
         assert!(log.take_wanted() && !log.take_wanted());
         let conf_state = ConfState::from(([2], []));
-        log.offer(Offer { index: 3, term: 2, conf_state, manifest: Bytes::new() });
+        log.offer = Some(Offer { index: 3, term: 2, conf_state, manifest: Bytes::new() });
         assert!(log.snapshot(0, 3).is_err(), "a snapshot from before it joined");
         assert_eq!(log.snapshot(0, 2).unwrap().get_metadata().get_index(), 3);
         log.compact(4);

@@ -208,7 +208,7 @@ impl Members {
     }
 
     pub fn decode(bytes: Bytes) -> Result<Self, WireError> {
-        let mut reader = WireReader::new(bytes);
+        let mut reader = WireReader { rest: bytes };
         let auto_leave = match reader.read_u8("members.auto_leave")? {
             0 => false,
             1 => true,

@@ -159,7 +159,7 @@ pub fn check_supported(bytes: &[u8]) -> Result<(), String> {
 }
 
 pub fn decode(bytes: Bytes) -> Result<GroupRecord, WireError> {
-    let mut reader = WireReader::new(bytes);
+    let mut reader = WireReader { rest: bytes };
     match reader.read_u8("record.version")? {
         VERSION => {}
         other => return malformed("record.version", format!("expected {VERSION}, got {other}")),
@@ -169,7 +169,7 @@ pub fn decode(bytes: Bytes) -> Result<GroupRecord, WireError> {
         INSTALLED => decode_checkpoint(reader, true),
         APPEND => decode_append(reader),
         FENCED => {
-            let reason = String::from_utf8_lossy(&reader.rest()).into_owned();
+            let reason = String::from_utf8_lossy(&reader.rest).into_owned();
             Ok(GroupRecord::Fenced { reason })
         }
         other => malformed("record.kind", format!("{other} is unknown")),

@@ -180,7 +180,7 @@ impl Replay {
         if hard_state.commit > log.last() || hard_state.term < log.last_term() {
             return inconsistent(format!("log end {} conflicts with {hard_state:?}", log.last()));
         }
-        log.set_hard_state(hard_state);
+        log.hard_state = hard_state;
         self.spans.retain(|span| {
             plant!("restart-releases-later-entries", span.last > checkpoint.index, span.position > position)
         });
@@ -233,7 +233,7 @@ mod tests {
     fn entries_are_overwritten_in_the_order_of_the_records() {
         let recovered = replica(vec![checkpoint(1, 1, 1), append(2, &[2, 2, 2], 2), append(3, &[3], 2)]);
         assert_eq!((recovered.log.base(), recovered.log.last(), recovered.log.last_term()), (1, 3, 3));
-        assert_eq!((recovered.log.hard_state().term, recovered.log.hard_state().commit), (3, 2));
+        assert_eq!((recovered.log.hard_state.term, recovered.log.hard_state.commit), (3, 2));
         assert_eq!(
             recovered.spans,
             [EntrySpan { last: 4, position: 11 }, EntrySpan { last: 3, position: 12 }]
@@ -245,7 +245,7 @@ mod tests {
         // Earlier records were released, so the first one may start at any index.
         let recovered = replica(vec![append(7, &[2, 2], 6), checkpoint(1, 8, 2), append(9, &[2], 8)]);
         assert_eq!((recovered.log.base(), recovered.log.last()), (8, 9));
-        assert_eq!(recovered.log.hard_state().commit, 8);
+        assert_eq!(recovered.log.hard_state.commit, 8);
         assert_eq!(recovered.spans, [EntrySpan { last: 9, position: 12 }]);
         let jump = replica(vec![checkpoint(1, 1, 1), append(2, &[2, 2], 1), installed(90, 4)]);
         assert_eq!((jump.log.base(), jump.log.last(), jump.log.last_term()), (90, 90, 4));

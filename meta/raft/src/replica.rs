@@ -82,7 +82,7 @@ pub struct Replica {
     /// The (term, vote) that is durable.
     durable: (u64, u64),
     campaign_term: u64,
-    is_impaired: bool,
+    pub(crate) is_impaired: bool,
     /// The term and time of the last pre-vote that this replica granted.
     last_pre_vote: Option<(u64, Instant)>,
     /// The `MsgTimeoutNow` to send after stepping down for lack of a quorum.
@@ -112,7 +112,7 @@ impl Replica {
         now: Instant,
     ) -> Self {
         let RecoveredReplica { replica, log, members, spans, checkpoint, fenced } = recovered;
-        let (base, hard_state) = (log.base(), log.hard_state().clone());
+        let (base, hard_state) = (log.base(), log.hard_state.clone());
         let fresh = log.last() <= 1 && hard_state.term <= 1 && hard_state.vote == 0;
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&config.raft(replica.0, base), log, &logger)

@@ -16,54 +16,42 @@ pub(super) fn malformed<T>(field: &'static str, why: impl Into<String>) -> Resul
 
 /// Reads fields in sequence from a buffer.
 pub(super) struct WireReader {
-    bytes: Bytes,
+    /// The bytes that have not been read.
+    pub(super) rest: Bytes,
 }
 
 impl WireReader {
-    pub(super) fn new(bytes: Bytes) -> Self {
-        Self { bytes }
-    }
-
     fn require(&self, field: &'static str, count: usize) -> Result<(), WireError> {
-        if self.bytes.len() < count {
-            return malformed(field, format!("{count} bytes needed, {} left", self.bytes.len()));
+        if self.rest.len() < count {
+            return malformed(field, format!("{count} bytes needed, {} left", self.rest.len()));
         }
         Ok(())
     }
 
     pub(super) fn read_u8(&mut self, field: &'static str) -> Result<u8, WireError> {
-        self.require(field, 1).map(|()| self.bytes.get_u8())
+        self.require(field, 1).map(|()| self.rest.get_u8())
     }
 
     pub(super) fn read_u32(&mut self, field: &'static str) -> Result<u32, WireError> {
-        self.require(field, 4).map(|()| self.bytes.get_u32_le())
+        self.require(field, 4).map(|()| self.rest.get_u32_le())
     }
 
     pub(super) fn read_u64(&mut self, field: &'static str) -> Result<u64, WireError> {
-        self.require(field, 8).map(|()| self.bytes.get_u64_le())
+        self.require(field, 8).map(|()| self.rest.get_u64_le())
     }
 
     /// Reads a string with a u32 length prefix.
     pub(super) fn string(&mut self, field: &'static str) -> Result<Bytes, WireError> {
         let length = self.read_u32(field)? as usize;
-        self.require(field, length).map(|()| self.bytes.split_to(length))
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.bytes.is_empty()
-    }
-
-    /// Returns all remaining bytes.
-    pub(super) fn rest(self) -> Bytes {
-        self.bytes
+        self.require(field, length).map(|()| self.rest.split_to(length))
     }
 
     /// Fails if bytes remain, since that means the format was misread.
     pub(super) fn end(self, field: &'static str) -> Result<(), WireError> {
-        if self.bytes.is_empty() {
+        if self.rest.is_empty() {
             return Ok(());
         }
-        malformed(field, format!("{} trailing bytes", self.bytes.len()))
+        malformed(field, format!("{} trailing bytes", self.rest.len()))
     }
 }
 

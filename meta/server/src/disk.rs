@@ -154,7 +154,7 @@ fn check_levels(journal: &[JournalRecord], supported: LevelRange) -> Result<(), 
         let own = journal.iter().filter(|record| record.stream.0 == group.0);
         let recovery = recover(group, own.map(|record| (record.position.0, record.bytes.clone())));
         let Recovery::Replica(replica) = recovery else { continue };
-        let commit = replica.log.hard_state().commit;
+        let commit = replica.log.hard_state.commit;
         let commands = replica.log.iter().filter(|entry| entry.get_entry_type() == EntryType::EntryNormal);
         let levels =
             commands.filter(|entry| entry.index <= commit).map(|entry| Command::level_of(&entry.data));

@@ -20,7 +20,7 @@ const RESIGN_AFTER: Duration = Duration::from_millis(1_500);
 impl<M: StateMachine> RaftGroup<M> {
     /// Runs once per tick.
     pub(super) fn watch_links(&mut self, now: Instant) {
-        self.replica.set_impaired(is_impaired(self.conditions.lock().own()));
+        self.replica.is_impaired = is_impaired(self.conditions.lock().own());
         let reaches_others = |other: ServerCondition| !other.cut_off;
         if !self.is_cut_off_leader() || self.is_fenced() {
             self.cut_off_for = Duration::ZERO;

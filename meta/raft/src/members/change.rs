@@ -116,9 +116,9 @@ fn encode_newcomer(newcomer: &Newcomer) -> Vec<u8> {
 
 /// Decodes the new members from a configuration entry's context.
 pub fn decode_newcomers(bytes: Bytes) -> Result<Vec<Newcomer>, WireError> {
-    let mut reader = WireReader::new(bytes);
+    let mut reader = WireReader { rest: bytes };
     let mut newcomers = Vec::new();
-    while !reader.is_empty() {
+    while !reader.rest.is_empty() {
         let replica = ReplicaId(reader.read_u64("newcomer.replica")?);
         let server = ServerId(reader.read_u64("newcomer.server")?);
         let auto_promote = reader.read_u8("newcomer.auto_promote")? == 1;

@@ -51,7 +51,7 @@ impl Replica {
             }
         }
         self.node.mut_store().append(entries);
-        self.node.mut_store().set_hard_state(hard_state.clone());
+        self.node.mut_store().hard_state = hard_state.clone();
         let messages: Vec<Message> =
             ready.take_messages().into_iter().chain(ready.take_persisted_messages()).collect();
         let committed = ready.take_committed_entries();
@@ -178,7 +178,7 @@ impl Replica {
         let Some((change, newcomers)) = decode_change(data, &self.members) else { return };
         let Some(next) = self.members_after(&change, &newcomers) else { return };
         let Ok(conf) = self.node.apply_conf_change(&change) else { return };
-        self.node.mut_store().set_conf_state(conf);
+        self.node.mut_store().conf_state = conf;
         let drops_a_quorum =
             !next.is_joint() && (self.members.is_joint() || self.members.voters() != next.voters());
         if drops_a_quorum && self.leader_term.is_some() {

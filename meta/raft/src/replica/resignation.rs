@@ -16,10 +16,6 @@ use raft::eraftpb::{Message, MessageType};
 const IMPAIRED_TIMEOUTS: usize = 2;
 
 impl Replica {
-    pub fn set_impaired(&mut self, is_impaired: bool) {
-        self.is_impaired = is_impaired;
-    }
-
     pub(super) fn lets_others_campaign(&self) -> bool {
         let raft = &self.node.raft;
         let ticks = raft.randomized_election_timeout() + IMPAIRED_TIMEOUTS * self.config.election_ticks_max;

@@ -98,7 +98,7 @@ impl Replica {
         let members = self.announced.take().expect("only an announced snapshot is stepped");
         assert!(index > self.applied, "the snapshot must be ahead of the applied index");
         self.node.mut_store().install(index, term);
-        self.node.mut_store().set_conf_state(members.conf_state());
+        self.node.mut_store().conf_state = members.conf_state();
         if plant!(
             "install-skips-changes-of-learners",
             true,
@@ -138,7 +138,7 @@ impl Replica {
             return None;
         }
         let (index, term) = (offer.index, offer.term);
-        self.node.mut_store().offer(offer);
+        self.node.mut_store().offer = Some(offer);
         Some(self.checkpoint_record((index, term, members.clone())))
     }
 
@@ -174,7 +174,7 @@ impl Replica {
 
     /// Makes an installed or recovered snapshot available to other replicas.
     pub fn offer(&mut self, offer: Offer) {
-        self.node.mut_store().offer(offer);
+        self.node.mut_store().offer = Some(offer);
     }
 
     /// Compacts the log once the record from [`Replica::snapshot_taken`] is durable. Keeps `trailing` entries

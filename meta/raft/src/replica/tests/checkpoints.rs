@@ -61,5 +61,5 @@ fn installed_checkpoint_does_not_depend_on_later_entries() {
     let mut durable = t.node(3).durable.clone();
     durable.push((u64::MAX, records[0].clone()));
     let Recovery::Replica(recovered) = recover(GROUP, durable) else { panic!("recovery failed") };
-    assert_eq!((recovered.log.last(), recovered.log.hard_state().commit), (end.index, end.index));
+    assert_eq!((recovered.log.last(), recovered.log.hard_state.commit), (end.index, end.index));
 }

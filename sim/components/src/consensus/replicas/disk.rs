@@ -101,7 +101,7 @@ impl Journal {
             other => return Err(format!("a restart would find {other:?}")),
         };
         let (log, model) = (&recovered.log, &self.model);
-        same("recovered hard state", log.hard_state(), &model.hard_state)?;
+        same("recovered hard state", &log.hard_state, &model.hard_state)?;
         same("recovered members", &recovered.members, &model.members)?;
         same("recovered snapshot", log.base(), model.snapshot.index)?;
         same("position of the checkpoint", recovered.checkpoint, self.checkpoint)?;
