@@ -65,14 +65,11 @@ impl VotePromise {
         self.heard.is_some_and(|heard| now < heard + span)
     }
 
-    pub fn in_restart_wait(&self, now: Instant) -> bool {
-        self.started.is_some_and(|started| now < started + self.wait)
-    }
-
     /// Whether a vote may be granted. In a leadership transfer the leader has given up its lease, so only the
     /// restart wait applies.
     pub fn allows(&self, transfer: bool, now: Instant) -> bool {
-        !self.in_restart_wait(now) && (transfer || !self.heard_within(self.duration, now))
+        let is_in_restart_wait = self.started.is_some_and(|started| now < started + self.wait);
+        !is_in_restart_wait && (transfer || !self.heard_within(self.duration, now))
     }
 }
 

@@ -146,12 +146,8 @@ pub enum Input<S, R> {
         target: ReplicaId,
         reply: Responder<()>,
     },
-    View {
-        reply: Responder<GroupView>,
-    },
-    Copy {
-        reply: Responder<Box<(GroupView, S)>>,
-    },
+    View(Responder<GroupView>),
+    Copy(Responder<Box<(GroupView, S)>>),
     ReadLog {
         after: u64,
         bytes_max: u64,
@@ -216,12 +212,12 @@ impl<S, R> GroupHandle<S, R> {
     }
 
     pub async fn view(&self) -> Result<GroupView, Denied> {
-        self.ask(Lane::Request, |reply| Input::View { reply }).await
+        self.ask(Lane::Request, Input::View).await
     }
 
     /// Like [`Self::view`], but never refused because of the requests of clients.
     pub async fn view_despite_load(&self) -> Result<GroupView, Denied> {
-        self.ask(Lane::Report, |reply| Input::View { reply }).await
+        self.ask(Lane::Report, Input::View).await
     }
 
     /// Returns consecutive applied entries from `after + 1`, or none if the replica does not have that one.
@@ -231,6 +227,6 @@ impl<S, R> GroupHandle<S, R> {
 
     /// Returns the status and a cheap copy-on-write clone of the current state.
     pub async fn copy(&self) -> Result<(GroupView, S), Denied> {
-        self.ask(Lane::Report, |reply| Input::Copy { reply }).await.map(|copy| *copy)
+        self.ask(Lane::Report, Input::Copy).await.map(|copy| *copy)
     }
 }

@@ -8,7 +8,7 @@
 
 use super::machine::ReplicatedState;
 use super::members::Members;
-use super::wire::{WireError, malformed};
+use super::wire::{WireError, malformed, put_string};
 use bytes::{Buf, Bytes, BytesMut};
 
 const CHUNK_BYTES_MAX: usize = 16 << 20;
@@ -22,10 +22,8 @@ pub const FRAME_BYTES: usize = 4;
 
 /// Prefixes a chunk with its length.
 pub fn frame(chunk: &[u8]) -> Bytes {
-    let length = u32::try_from(chunk.len()).expect("chunks are small");
     let mut framed = Vec::with_capacity(4 + chunk.len());
-    framed.extend_from_slice(&length.to_le_bytes());
-    framed.extend_from_slice(chunk);
+    put_string(&mut framed, chunk);
     framed.into()
 }
 

@@ -89,9 +89,8 @@ impl Peers {
     }
 
     pub(super) fn announced(&mut self, members: &Members, server: ServerId, address: Address) {
-        let is_member = |server: &ServerId| members.iter().any(|(_, member)| member.server == *server);
-        self.announced.retain(|server, _| is_member(server));
-        if is_member(&server) && self.announced.insert(server, address.clone()) != Some(address) {
+        self.announced.retain(|server, _| members.is_on(*server));
+        if members.is_on(server) && self.announced.insert(server, address.clone()) != Some(address) {
             self.learn(members);
         }
     }

@@ -13,7 +13,6 @@ use bytes::Bytes;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId};
-use mooseng_core::level::LevelRange;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::raft::{FetchSnapshotRequest, RaftClient};
@@ -362,9 +361,7 @@ impl<M: StateMachine> RaftGroup<M> {
             client,
             directory: self.snapshots.directory.clone(),
             manifest,
-            piece_bytes: self.config.fetch_bytes,
-            timeout: self.config.fetch_timeout,
-            levels: self.config.levels,
+            config: self.config.clone(),
             inbox: self.inbox.clone(),
         };
         self.snapshots.writers += 1;
@@ -450,9 +447,7 @@ struct FetchJob<M: StateMachine> {
     client: RaftClient,
     directory: String,
     manifest: Manifest,
-    piece_bytes: u32,
-    levels: LevelRange,
-    timeout: Duration,
+    config: DriverConfig,
     inbox: Arc<Inbox<Input<M::State, M::Request>>>,
 }
 
@@ -505,12 +500,9 @@ impl<M: StateMachine> FetchJob<M> {
                 }
             };
             offset += piece.len() as u64;
-            let work = move || {
-                let mut assembly = assembly;
-                assembly.piece(&piece).map(|()| assembly)
-            };
-            assembly =
-                self.env.compute(self.piece_bytes as usize, work).await.map_err(|error| error.to_string())?;
+            let work = move || assembly.piece(&piece).map(|()| assembly);
+            let worked = self.env.compute(self.config.fetch_bytes as usize, work).await;
+            assembly = worked.map_err(|error| error.to_string())?;
         }
         self.env
             .compute(self.manifest.bytes as usize, move || assembly.finish(hash))
@@ -533,7 +525,7 @@ impl<M: StateMachine> FetchJob<M> {
         let Some(level) = piece.get(stream::FRAME_BYTES..).and_then(M::State::level_of) else {
             return Ok(());
         };
-        self.levels.check("the leader's snapshot", level).inspect_err(|why| self.env.halt(why.clone()))
+        self.config.levels.check("the leader's snapshot", level).inspect_err(|why| self.env.halt(why.clone()))
     }
 
     async fn piece(&self, offset: u64) -> Result<Bytes, String> {
@@ -541,14 +533,14 @@ impl<M: StateMachine> FetchJob<M> {
             group: self.manifest.group.0,
             index: self.manifest.index,
             offset,
-            bytes_max: self.piece_bytes,
+            bytes_max: self.config.fetch_bytes,
         };
         let mut why = String::new();
         for attempt in 0..PIECE_TRIES_MAX {
             if attempt > 0 {
-                sleep(&self.env, self.timeout / 8).await;
+                sleep(&self.env, self.config.fetch_timeout / 8).await;
             }
-            let deadline = self.env.clock().now() + self.timeout;
+            let deadline = self.env.clock().now() + self.config.fetch_timeout;
             match self.client.fetch_snapshot(&request, deadline).await {
                 Ok((_, piece)) if piece.is_empty() => return Err("the snapshot ends too early".into()),
                 Ok((_, piece)) if piece.len() as u64 > self.manifest.bytes - offset => {

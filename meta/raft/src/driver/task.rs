@@ -227,7 +227,7 @@ fn input<M: StateMachine>(machine: &mut M, input: Input<M::State, M::Request>) {
         Input::CompareHash { theirs, reply, .. } => drop(reply.send(Ok(group.compare_hash(theirs)))),
         Input::HashReported(report) => group.hash_reported(report),
         Input::Request(request) if group.leads() && group.is_disputed() => M::refuse(request, disputed()),
-        Input::Copy { reply } if group.is_disputed() => drop(reply.send(Err(disputed()))),
+        Input::Copy(reply) if group.is_disputed() => drop(reply.send(Err(disputed()))),
         Input::Request(request) => machine.request(request),
         Input::Membership { request, reply } => super::leading::change_members(machine, request, reply),
         Input::Wake => {}
@@ -237,10 +237,8 @@ fn input<M: StateMachine>(machine: &mut M, input: Input<M::State, M::Request>) {
         Input::Transfer { target, reply } => {
             let _ = reply.send(group.hand_over_to(target, now).map_err(|refusal| group.denied(refusal)));
         }
-        Input::View { reply } => drop(reply.send(Ok(view(machine)))),
-        Input::Copy { reply } => {
-            drop(reply.send(Ok(Box::new((view(machine), machine.group().state.clone())))))
-        }
+        Input::View(reply) => drop(reply.send(Ok(view(machine)))),
+        Input::Copy(reply) => drop(reply.send(Ok(Box::new((view(machine), machine.group().state.clone()))))),
         Input::ReadLog { after, bytes_max, reply } => drop(reply.send(Ok(group.read_log(after, bytes_max)))),
         Input::Announced { server, address } => group.on_announcement(server, address),
         Input::Serving { index } => group.snapshots.serving(index, now),

@@ -115,12 +115,8 @@ impl Replica {
     pub fn persisted(&mut self, position: u64, now: Instant) -> Vec<OutgoingMessage> {
         let mut send = Vec::new();
         let mut upto = 0;
-        while let Some(pending) = self.pending.front() {
-            if pending.recorded && upto != 0 {
-                break;
-            }
+        while let Some(pending) = self.pending.pop_front_if(|pending| upto == 0 || !pending.recorded) {
             assert!(pending.recorded || upto != 0, "the oldest pending ready has records");
-            let pending = self.pending.pop_front().expect("the queue is not empty");
             upto = pending.ready;
             if pending.recorded {
                 self.durable = (pending.hard_state.term, pending.hard_state.vote);
