@@ -277,22 +277,19 @@ impl Planner {
         self.next_scope
             .add_changes(state, &mut self.seen, |slot, slice| self.config.is_sparse(state, slot, slice));
         // Other work goes first in every third job, so a demand that keeps failing cannot starve it.
-        if self.last_job.is_multiple_of(3) {
-            self.next_undemanded(state, now, wall).or_else(|| self.next_demanded(state, now))
+        let job = if self.last_job.is_multiple_of(3) {
+            self.undemanded_job(state, now, wall).or_else(|| self.demanded_job(state, now))
         } else {
-            self.next_demanded(state, now).or_else(|| self.next_undemanded(state, now, wall))
-        }
+            self.demanded_job(state, now).or_else(|| self.undemanded_job(state, now, wall))
+        };
+        job.map(|job| self.assign(job, now))
     }
 
-    fn next_demanded(&mut self, state: &State, now: Instant) -> Option<CompactionJob> {
-        self.demanded_job(state, now).map(|job| self.assign(job, now))
-    }
-
-    fn next_undemanded(&mut self, state: &State, now: Instant, wall: WallTime) -> Option<CompactionJob> {
+    fn undemanded_job(&mut self, state: &State, now: Instant, wall: WallTime) -> Option<CompactionJob> {
         // The kinds of job alternate, so failing jobs of one kind cannot starve the other.
         let inline_first = self.last_job.is_multiple_of(2);
         if inline_first && let Some(job) = self.inline_job(state, now) {
-            return Some(self.assign(job, now));
+            return Some(job);
         }
         self.is_turn_of_rewrites = !self.is_turn_of_rewrites;
         let job = if self.is_turn_of_rewrites {
@@ -300,8 +297,7 @@ impl Planner {
         } else {
             self.extent_job(state, now, wall).or_else(|| self.rewrite_job(state, now))
         };
-        let job = if inline_first { job } else { job.or_else(|| self.inline_job(state, now)) };
-        job.map(|job| self.assign(job, now))
+        if inline_first { job } else { job.or_else(|| self.inline_job(state, now)) }
     }
 
     fn extent_job(&mut self, state: &State, now: Instant, wall: WallTime) -> Option<CompactionJob> {
@@ -321,14 +317,6 @@ impl Planner {
             }
         }
         None
-    }
-
-    fn rewrite_job(&mut self, state: &State, now: Instant) -> Option<CompactionJob> {
-        self.rewrites.job(&self.config, &self.rules, state, now, |slice| is_assigned(&self.assigned, slice))
-    }
-
-    fn inline_job(&mut self, state: &State, now: Instant) -> Option<CompactionJob> {
-        self.inline.job(&self.config, &self.rules, state, now, |slice| is_assigned(&self.assigned, slice))
     }
 
     fn assign(&mut self, job: CompactionJob, now: Instant) -> CompactionJob {

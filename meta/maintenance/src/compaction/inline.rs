@@ -5,8 +5,7 @@
 //! slice. If the cluster has exports, each file gets a new slice of its own, and so does a slice that files share.
 //! Otherwise the new slice would be mixed, and would have to be copied again.
 
-use super::stages::StageRules;
-use super::{CompactionConfig, CompactionJob};
+use super::{CompactionConfig, CompactionJob, Planner, is_assigned};
 use mooseng_core::class::{FileClass, SliceFormat};
 use mooseng_core::id::{InodeId, SliceId, Slot};
 use mooseng_core::namespace::SliceInfo;
@@ -101,18 +100,14 @@ impl InlinePlanner {
         }
         self.samples.front().filter(|(time, _)| now >= *time + age).map(|(_, index)| *index)
     }
+}
 
+impl Planner {
     /// Builds a job, not yet numbered. `None` if no inline slice is old enough.
-    pub(super) fn job(
-        &mut self,
-        config: &CompactionConfig,
-        rules: &StageRules,
-        state: &State,
-        now: Instant,
-        is_assigned: impl Fn(SliceId) -> bool,
-    ) -> Option<CompactionJob> {
-        let committed_max = self.committed_max(config, state, now)?;
-        let after = self.after;
+    pub(super) fn inline_job(&mut self, state: &State, now: Instant) -> Option<CompactionJob> {
+        let Self { inline, config, rules, assigned, .. } = self;
+        let committed_max = inline.committed_max(config, state, now)?;
+        let after = inline.after;
         // A new leader learns the definitions soon.
         let is_urgent = state.data.inline_memory() > config.inline_bytes_urgent;
         let must_stay = |format: SliceFormat| {
@@ -127,11 +122,11 @@ impl InlinePlanner {
         let mut taken = Vec::new();
         let (mut bytes, mut extents) = (0, 0);
         for (slice, committed) in rest.chain(before).take(config.scan_max) {
-            self.after = Some(slice);
+            inline.after = Some(slice);
             let Some(live) = state.data.live().get(&slice) else { continue };
             let format = live.format();
-            let has_failed = self.failed.get(&format.class).is_some_and(|until| now < *until);
-            if committed > committed_max || has_failed || must_stay(format) || is_assigned(slice) {
+            let has_failed = inline.failed.get(&format.class).is_some_and(|until| now < *until);
+            if committed > committed_max || has_failed || must_stay(format) || is_assigned(assigned, slice) {
                 continue;
             }
             let Some(target) = Target::of(state, slice) else { continue };
@@ -159,12 +154,12 @@ impl InlinePlanner {
             }
         }
         let JobScope { class, inode, .. } = scope?;
-        if let Some(until) = self.failed.get_mut(&class) {
+        if let Some(until) = inline.failed.get_mut(&class) {
             // Only one worker tests whether the class can be stored again.
             *until = now + config.job_max;
         }
         // Resume after the last slice taken: the scan may have skipped others, for instance of another class.
-        self.after = taken.last().copied();
+        inline.after = taken.last().copied();
         let mut slices: Vec<SliceInfo> = Vec::new();
         let mut splits = Vec::new();
         for run in targets.into_values() {

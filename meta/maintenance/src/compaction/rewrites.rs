@@ -4,7 +4,7 @@
 //! even if no worker runs. Once that meets a slice that can move, the workers' requests advance the second one.
 
 use super::stages::StageRules;
-use super::{CompactionConfig, Planner};
+use super::{Planner, is_assigned};
 use crate::registry::{Registry, ServerLiveness};
 use mooseng_core::class::{Classes, FileClass, STAGES_MAX, SliceFormat, SliceTarget, StorageClass};
 use mooseng_core::extent::CompactionJob;
@@ -210,6 +210,56 @@ impl Planner {
         }
         report
     }
+
+    /// Builds a job, not yet numbered, of slices with one format, slot and target.
+    pub(super) fn rewrite_job(&mut self, state: &State, now: Instant) -> Option<CompactionJob> {
+        let Self { rewrites, config, rules, assigned, .. } = self;
+        if rewrites.obstacles.is_repairing {
+            return None;
+        }
+        let ready = rewrites.backlogs.iter_mut().filter(|(_, backlog)| backlog.has_jobs(now));
+        let (&format, backlog) = ready.min_by_key(|(format, _)| Some(**format) <= rewrites.last_format)?;
+        rewrites.last_format = Some(format);
+        // The worker may still have pending slices of failed jobs.
+        let slices_max = (state.config().pending_max / 4).clamp(1, JOB_SLICES_MAX) as usize;
+        let mut slices = Vec::<SliceInfo>::new();
+        let mut scope = None;
+        let mut bytes = 0_u32;
+        for (visited, (slice, live)) in
+            state.data.slices_of_format(format, backlog.jobs_from.take()).enumerate()
+        {
+            let target = rules.due_target(live).filter(|target| rewrites.obstacles.permit(live, target));
+            let wanted = target.map(|target| (slice.slot(), target));
+            let is_other = scope.is_some() && wanted.is_some() && scope != wanted;
+            if is_other
+                || visited == config.scan_max
+                || slices.len() == slices_max
+                || bytes >= config.bytes_max
+            {
+                backlog.jobs_from = Some(slice);
+                break;
+            }
+            if wanted.is_some()
+                && !is_assigned(assigned, slice)
+                && !is_assigned(assigned, state.data.first_id(slice))
+            {
+                scope = wanted;
+                bytes = live.plain_length.saturating_add(bytes);
+                slices.extend(state.data.slice(slice));
+            }
+        }
+        let (slot, target) = scope?;
+        let inode = InodeId::for_rewrites(slot);
+        Some(CompactionJob {
+            number: 0,
+            inode,
+            target,
+            rewrites: true,
+            extents: Vec::new(),
+            slices,
+            splits: Vec::new(),
+        })
+    }
 }
 
 impl Backlog {
@@ -275,59 +325,6 @@ impl Rewrites {
             backlog.waiting_since = None;
             backlog.due_bytes = backlog.due_bytes.saturating_sub(bytes);
         }
-    }
-
-    /// Builds a job, not yet numbered, of slices with one format, slot and target.
-    pub(super) fn job(
-        &mut self,
-        config: &CompactionConfig,
-        rules: &StageRules,
-        state: &State,
-        now: Instant,
-        is_assigned: impl Fn(SliceId) -> bool,
-    ) -> Option<CompactionJob> {
-        if self.obstacles.is_repairing {
-            return None;
-        }
-        let ready = self.backlogs.iter_mut().filter(|(_, backlog)| backlog.has_jobs(now));
-        let (&format, backlog) = ready.min_by_key(|(format, _)| Some(**format) <= self.last_format)?;
-        self.last_format = Some(format);
-        // The worker may still have pending slices of failed jobs.
-        let slices_max = (state.config().pending_max / 4).clamp(1, JOB_SLICES_MAX) as usize;
-        let mut slices = Vec::<SliceInfo>::new();
-        let mut scope = None;
-        let mut bytes = 0_u32;
-        for (visited, (slice, live)) in
-            state.data.slices_of_format(format, backlog.jobs_from.take()).enumerate()
-        {
-            let target = rules.due_target(live).filter(|target| self.obstacles.permit(live, target));
-            let wanted = target.map(|target| (slice.slot(), target));
-            let is_other = scope.is_some() && wanted.is_some() && scope != wanted;
-            if is_other
-                || visited == config.scan_max
-                || slices.len() == slices_max
-                || bytes >= config.bytes_max
-            {
-                backlog.jobs_from = Some(slice);
-                break;
-            }
-            if wanted.is_some() && !is_assigned(slice) && !is_assigned(state.data.first_id(slice)) {
-                scope = wanted;
-                bytes = live.plain_length.saturating_add(bytes);
-                slices.extend(state.data.slice(slice));
-            }
-        }
-        let (slot, target) = scope?;
-        let inode = InodeId::for_rewrites(slot);
-        Some(CompactionJob {
-            number: 0,
-            inode,
-            target,
-            rewrites: true,
-            extents: Vec::new(),
-            slices,
-            splits: Vec::new(),
-        })
     }
 }
 
