@@ -21,7 +21,7 @@ pub use walk::{FoundFiles, TreePosition, find_files};
 
 use crate::batch::{Batch, suspects};
 use crate::registry::{Registry, ServerLiveness};
-use crate::repair::DrainCounter;
+use crate::repair::{DrainCounter, assigned_parts};
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::namespace::SliceInfo;
 use mooseng_core::plant;
@@ -229,9 +229,8 @@ impl HealthPass {
                 self.rebuilds += possible as u64;
             }
         }
-        for (index, server) in (0..).zip(&info.parts) {
-            let part = PartId { slice: info.slice, index };
-            if let Some(server) = server.filter(|server| view.registry.is_damaged(part, *server)) {
+        for (index, server) in assigned_parts(info) {
+            if view.registry.is_damaged(PartId { slice: info.slice, index }, server) {
                 *self.damaged.entry(server).or_default() += 1;
             }
         }

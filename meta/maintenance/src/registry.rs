@@ -268,11 +268,9 @@ impl Registry {
     pub fn mark_unrepairable(&mut self, part: PartId, server: ServerId) {
         let first = (PartId { index: 0, ..part }, ServerId(0));
         let last = (PartId { index: u8::MAX, ..part }, ServerId(u64::MAX));
-        let others: Vec<_> =
-            self.damaged.range(first..=last).map(|(key, incarnation)| (*key, *incarnation)).collect();
-        for (key, incarnation) in others.into_iter().chain([((part, server), self.incarnation_of(server))]) {
-            // Even if `beyond_repair` is full: `damaged` must keep its capacity for repairable damage.
-            self.damaged.remove(&key);
+        let own = ((part, server), self.incarnation_of(server));
+        // They leave `damaged` even if `beyond_repair` is full: it must keep its capacity for repairable damage.
+        for (key, incarnation) in self.damaged.extract_if(first..=last, |_, _| true).chain([own]) {
             if self.beyond_repair.len() < DAMAGED_MAX {
                 self.beyond_repair.entry(key).or_insert(incarnation);
             }

@@ -303,7 +303,7 @@ pub fn part_bytes(info: &SliceInfo) -> u64 {
 }
 
 /// The index and server of each part that has a server.
-fn assigned_parts(info: &SliceInfo) -> impl Iterator<Item = (u8, ServerId)> {
+pub(crate) fn assigned_parts(info: &SliceInfo) -> impl Iterator<Item = (u8, ServerId)> {
     (0..).zip(&info.parts).filter_map(|(index, server)| Some((index, (*server)?)))
 }
 

@@ -43,11 +43,6 @@ impl BuildSurvey {
     pub fn level_to_reach(&self) -> Result<Level, String> {
         let newest = self.reports().filter_map(|(_, report)| Level::new(report.levels?.newest));
         let Some(level) = newest.max().filter(|level| *level > self.level) else { return Ok(self.level) };
-        self.check_level(level).map(|()| level)
-    }
-
-    /// Fails, and names the servers, unless all are known to support a level.
-    fn check_level(&self, level: Level) -> Result<(), String> {
         let mut obstacles: Vec<String> =
             self.servers.iter().filter_map(|server| obstacle(server, level)).collect();
         if obstacles.len() > NAMED_MAX {
@@ -55,7 +50,7 @@ impl BuildSurvey {
             obstacles.push(format!("and {more} more"));
         }
         if obstacles.is_empty() {
-            return Ok(());
+            return Ok(level);
         }
         Err(format!("not all servers support format level {level}: {}", obstacles.join(", ")))
     }

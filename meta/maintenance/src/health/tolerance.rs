@@ -9,6 +9,7 @@ use mooseng_core::id::SliceId;
 use mooseng_core::namespace::SliceInfo;
 use mooseng_meta_state::{Dependence, FailureDomains, SliceSets, State, Tolerance};
 use mooseng_net::proto::admin::DataTolerance;
+use std::collections::BTreeSet;
 
 /// Each new entry of the sets pays for pruning two.
 const PRUNED_SLICES_PER_ENTRY: usize = 128;
@@ -96,12 +97,7 @@ pub(super) fn unwanted(domains: &FailureDomains, tolerance: Tolerance) -> Option
 
 /// The tolerance of two sets of slices together.
 pub(super) fn combine(one: &DataTolerance, other: &DataTolerance) -> DataTolerance {
-    let union = |one: &[u32], other: &[u32]| {
-        let mut classes = [one, other].concat();
-        classes.sort_unstable();
-        classes.dedup();
-        classes
-    };
+    let union = |one: &[u32], other: &[u32]| Vec::from_iter(BTreeSet::from_iter([one, other].concat()));
     DataTolerance {
         least: Tolerance::least(one.least.into_iter().chain(other.least).map(Tolerance::from))
             .map(Into::into),

@@ -13,6 +13,9 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+/// The index of a part, its server and its target.
+pub(super) type PartMove = (u8, ServerId, ServerId);
+
 /// The registered servers as targets, sorted by id.
 #[derive(Default)]
 pub(super) struct Candidates {
@@ -112,17 +115,13 @@ impl<'a> Targets<'a> {
     }
 
     /// Chooses a part of a healthy slice that should move, as [`Self::spread`] does, and says why.
-    pub(super) fn improve(
-        &self,
-        info: &SliceInfo,
-        parts: &[(u8, ServerId)],
-    ) -> Option<(Reason, (u8, ServerId, ServerId))> {
+    pub(super) fn improve(&self, info: &SliceInfo, parts: &[(u8, ServerId)]) -> Option<(Reason, PartMove)> {
         let spread = self.spread(info, parts).map(|chosen| (Reason::Crowded, chosen));
         spread.or_else(|| Some((Reason::Misplaced, self.return_to_pool(info, parts)?)))
     }
 
     /// A part crowds a rack or host in its pool only if the pool has no better disk, not even a lost or full one.
-    fn return_to_pool(&self, info: &SliceInfo, parts: &[(u8, ServerId)]) -> Option<(u8, ServerId, ServerId)> {
+    fn return_to_pool(&self, info: &SliceInfo, parts: &[(u8, ServerId)]) -> Option<PartMove> {
         let all = &self.candidates;
         let pool = plant!("misplaced-parts-stay", all.classes.pool_of(info.format), None);
         let is_vacant = |target: &Candidate| {
@@ -157,18 +156,14 @@ impl<'a> Targets<'a> {
         })
     }
 
-    /// Chooses a part that crowds a rack or host. Returns its index, its server and its target. Each move
-    /// makes racks more even, or else hosts, so no part moves back and forth.
-    pub(super) fn spread(
-        &self,
-        info: &SliceInfo,
-        parts: &[(u8, ServerId)],
-    ) -> Option<(u8, ServerId, ServerId)> {
+    /// Chooses a part that crowds a rack or host. Each move makes racks more even, or else hosts, so no
+    /// part moves back and forth.
+    pub(super) fn spread(&self, info: &SliceInfo, parts: &[(u8, ServerId)]) -> Option<PartMove> {
         self.spread_racks(info, parts).or_else(|| self.spread_hosts(info, parts))
     }
 
     /// From the rack with the most parts to one with at least two fewer.
-    fn spread_racks(&self, info: &SliceInfo, parts: &[(u8, ServerId)]) -> Option<(u8, ServerId, ServerId)> {
+    fn spread_racks(&self, info: &SliceInfo, parts: &[(u8, ServerId)]) -> Option<PartMove> {
         let mut per_rack: BTreeMap<&str, usize> = BTreeMap::new();
         for (_, server) in parts {
             *per_rack.entry(self.rack(*server)?).or_default() += 1;
@@ -185,7 +180,7 @@ impl<'a> Targets<'a> {
         Some((index, source, self.pick_to_spread(info, source, |target| has_fewer(&target.rack))?))
     }
 
-    fn spread_hosts(&self, info: &SliceInfo, parts: &[(u8, ServerId)]) -> Option<(u8, ServerId, ServerId)> {
+    fn spread_hosts(&self, info: &SliceInfo, parts: &[(u8, ServerId)]) -> Option<PartMove> {
         let mut per_host: BTreeMap<&str, usize> = BTreeMap::new();
         for (_, server) in parts {
             *per_host.entry(&self.candidates.get(*server)?.host).or_default() += 1;
