@@ -1,6 +1,8 @@
 //! Proposes commands, applies committed entries to the state, and replies to the proposers.
 
-use super::request::{ChangeReply, ClientState, LEVEL_TOO_LOW, PendingChange, STORE_FIRST, TOO_LARGE};
+use super::request::{
+    ChangeReply, ClientState, LEVEL_TOO_LOW, PendingChange, ReadReply, STORE_FIRST, TOO_LARGE,
+};
 use crate::admission::Admission;
 use crate::data::maps::Turn;
 use crate::exports::{Gate, Requester};
@@ -344,7 +346,9 @@ impl FileStateMachine {
                     self.clients.remove(&session);
                     self.opens.ended(session);
                     self.end_leases(session);
-                    self.lock_waits.fail_session(session);
+                    for reply in self.lock_waits.ended(session) {
+                        let _ = reply.send(Ok(ReadReply::UnknownSession));
+                    }
                 }
             }
         }

@@ -41,7 +41,7 @@ pub(crate) struct Delegations {
     changes: Vec<Held<PendingChange>>,
     reads: Vec<Held<PendingRead>>,
     /// A delegation may have ended, or become revocable.
-    needs_review: bool,
+    pub(crate) needs_review: bool,
     next_revoke: Instant,
 }
 
@@ -51,10 +51,6 @@ impl Delegations {
         let Self { changes, reads, .. } = std::mem::take(self);
         changes.into_iter().for_each(|held| drop(held.call.reply.send(Err(denied.clone()))));
         reads.into_iter().for_each(|held| drop(held.call.reply.send(Err(denied.clone()))));
-    }
-
-    pub(crate) fn needs_review(&self) -> bool {
-        self.needs_review
     }
 
     /// Must the session's poll be answered at once?

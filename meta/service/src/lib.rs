@@ -289,7 +289,7 @@ impl StateMachine for FileStateMachine {
                 self.send_recalls();
                 // A read may have asked for remote data, and a poll may have ended a flush.
                 return self.group.is_ready_leader()
-                    && (self.volumes.needs_review() || self.delegations.needs_review());
+                    && (self.volumes.needs_review() || self.delegations.needs_review);
             }
         }
         self.flush_proposals();
@@ -386,7 +386,7 @@ impl StateMachine for FileStateMachine {
         self.deletion.refuse(denied);
         self.transactions.refuse(denied);
         self.volumes.refuse(denied);
-        self.lock_waits.refuse_all(denied);
+        self.lock_waits.clear().into_iter().for_each(|reply| drop(reply.send(Err(denied.clone()))));
     }
 
     fn fenced(&mut self, denied: &Denied) {

@@ -265,7 +265,7 @@ impl FileStateMachine {
         if matches!(step.command, VolumeCommand::Fill { .. })
             && let Some(led) = self.volumes.led.get_mut(&step.volume)
         {
-            led.demands.on_fill(self.group.now());
+            led.demands.filled_at = self.group.now();
         }
         if step.command == VolumeCommand::Continue
             && let Some(led) = self.volumes.led.get_mut(&step.volume)

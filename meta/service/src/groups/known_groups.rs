@@ -92,7 +92,7 @@ impl KnownGroups {
             self.ready().remove(&group);
             if removal == Removal::Removed {
                 self.reports().forget(group);
-                self.slots().forget_size(group);
+                self.slots().records.remove(&group);
                 self.removal_waiters.lock().retain(|(awaited, _)| *awaited != group);
             }
         }
@@ -102,7 +102,7 @@ impl KnownGroups {
     pub fn forget_replica(&self, group: GroupId) {
         self.memory().set_replica(group, 0, 0);
         if self.is_removed(group) {
-            self.slots().forget_size(group);
+            self.slots().records.remove(&group);
         }
     }
 
@@ -176,7 +176,7 @@ impl KnownGroups {
             (2..=last).contains(&survey.group) && !self.is_removed(GroupId(survey.group))
         });
         if let Some(group) = is_known.then(|| self.reports().insert(report)).flatten() {
-            self.slots().set_records(group, records.min(u32::MAX.into()) as usize);
+            self.slots().records.insert(group, records.min(u32::MAX.into()) as usize);
         }
     }
 

@@ -130,18 +130,14 @@ impl KnownMemory {
         self.peers.get(&server).filter(|(_, heard)| now < *heard + AGE_MAX).map(|(memory, _)| *memory)
     }
 
-    /// The level of the fullest among this server and these peers. Every replica must hold what a leader admits.
-    pub fn level_with(&self, peers: impl Iterator<Item = ServerId>, now: Instant) -> MemoryLevel {
-        self.level_after_freeing(0, peers, now)
-    }
-
     /// The bytes until this server or one of these peers is nearly full.
     pub(crate) fn bytes_left(&self, peers: impl Iterator<Item = ServerId>, now: Instant) -> u64 {
         let servers = peers.filter_map(|server| self.of_peer(server, now)).chain([self.own]);
         servers.filter_map(MetadataMemory::bytes_left).min().unwrap_or(u64::MAX)
     }
 
-    /// [`Self::level_with`], once each of them has freed `bytes`.
+    /// The level of the fullest among this server and these peers, once each has freed `bytes`. Every replica must
+    /// hold what a leader admits.
     pub fn level_after_freeing(
         &self,
         bytes: u64,

@@ -1,13 +1,12 @@
 //! Connects calls that wait for file locks to the leader's wait queues.
 
 use super::deadlock::WaitEdge;
-use super::waits::{LockWaits, WaitRequest};
+use super::waits::WaitRequest;
 use crate::FileStateMachine;
 use crate::leases::Grant;
 use crate::request::ReadReply;
-use mooseng_core::id::SessionId;
 use mooseng_core::namespace::{Op, Outcome};
-use mooseng_meta_raft::handle::{Denied, Responder};
+use mooseng_meta_raft::handle::Responder;
 use mooseng_meta_state::command::{CommandKind, Effect, Reply};
 
 impl FileStateMachine {
@@ -60,21 +59,6 @@ impl FileStateMachine {
         let applied = self.group.replica().applied();
         for (reply, outcome) in answers {
             let _ = reply.send(Ok(ReadReply::Outcome(outcome, applied, Grant::default())));
-        }
-    }
-}
-
-impl LockWaits<Responder<ReadReply>> {
-    /// Fails the lock waits of an ended session.
-    pub(crate) fn fail_session(&mut self, session: SessionId) {
-        for reply in self.ended(session) {
-            let _ = reply.send(Ok(ReadReply::UnknownSession));
-        }
-    }
-
-    pub(crate) fn refuse_all(&mut self, denied: &Denied) {
-        for reply in self.clear() {
-            let _ = reply.send(Err(denied.clone()));
         }
     }
 }

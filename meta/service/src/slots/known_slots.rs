@@ -20,7 +20,7 @@ pub struct KnownSlots {
     pub is_root_wide: bool,
     /// The replicas on this server.
     groups: BTreeMap<GroupId, GroupSummary>,
-    records: BTreeMap<GroupId, usize>,
+    pub(crate) records: BTreeMap<GroupId, usize>,
 }
 
 #[derive(Default)]
@@ -79,17 +79,9 @@ impl KnownSlots {
         }
     }
 
-    pub(crate) fn set_records(&mut self, group: GroupId, records: usize) {
-        self.records.insert(group, records);
-    }
-
     /// Forgets a replica that this server no longer has.
     pub fn forget(&mut self, group: GroupId) {
         self.groups.remove(&group);
-    }
-
-    pub(crate) fn forget_size(&mut self, group: GroupId) {
-        self.records.remove(&group);
     }
 
     /// The groups that have the record of a move.

@@ -83,21 +83,6 @@ impl Change {
 }
 
 impl Attempt {
-    fn new(id: TransactionId, due: Instant) -> Self {
-        let (plan, calls) = (Plan::default(), BTreeMap::new());
-        Self {
-            id,
-            phase: Phase::Paused,
-            due,
-            plan,
-            calls,
-            calls_made: 0,
-            rounds: 0,
-            local: Vec::new(),
-            expected: Vec::new(),
-        }
-    }
-
     /// The items that the next round locks in each group.
     fn next_items(&mut self, state: &State, missing: Vec<Item>) -> BTreeMap<GroupId, Vec<Item>> {
         let expected = self.expected.drain(..).filter(|item| !state.layout.owns(item.inode));
@@ -148,7 +133,17 @@ impl TransactionLeader {
     fn begin(&mut self, request: RequestId, due: Instant) -> Attempt {
         let id = self.next_serial();
         self.pending.insert(id, request);
-        Attempt::new(id, due)
+        Attempt {
+            id,
+            phase: Phase::Paused,
+            due,
+            plan: Plan::default(),
+            calls: BTreeMap::new(),
+            calls_made: 0,
+            rounds: 0,
+            local: Vec::new(),
+            expected: Vec::new(),
+        }
     }
 
     /// Takes the next step of a change that waits for no reply.

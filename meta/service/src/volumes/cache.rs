@@ -37,7 +37,7 @@ pub(super) struct Demands {
     /// Each with the time at which it is forgotten.
     lost: BTreeMap<LostRange, Instant>,
     /// When a gateway last brought missing data.
-    filled_at: Instant,
+    pub(super) filled_at: Instant,
 }
 
 struct Demand {
@@ -63,10 +63,6 @@ impl Demands {
     pub(super) fn expire(&mut self, now: Instant) {
         self.reads.retain(|_, demand| now < demand.until);
         self.lost.retain(|_, until| now < *until);
-    }
-
-    pub(super) fn on_fill(&mut self, now: Instant) {
-        self.filled_at = now;
     }
 
     /// Returns false if the read would wait in vain.
