@@ -6,7 +6,7 @@ use crate::exports::Requester;
 use crate::locks::deadlock::WaitEdge;
 use crate::locks::waits::WaitRequest;
 use crate::pause::BarrierStep;
-use crate::sessions::clients::{ClientProblems, ClientRecord, ClientRecords};
+use crate::sessions::clients::{ClientRecord, ClientRecords};
 use crate::sessions::opens::{AttachTarget, OpenUpdate};
 use crate::slots::handover::HandoverStep;
 use crate::slots::redirect::planned_slot_moves;
@@ -25,7 +25,7 @@ use mooseng_meta_raft::inbox::Lane;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::volumes::is_root;
 use mooseng_meta_state::{MoveId, State};
-use mooseng_net::proto::admin::{ListHoldingsReply, SessionStatus};
+use mooseng_net::proto::admin::{LeaderReport, ListHoldingsReply, SessionStatus};
 use mooseng_net::proto::groups::HoldingsQuestion;
 use mooseng_net::rpc::Code;
 use std::collections::BTreeSet;
@@ -245,7 +245,7 @@ impl FileServiceHandle {
         self.call(Lane::Report, |service| service.list_holdings(question)).await
     }
 
-    pub async fn client_problems(&self) -> Result<ClientProblems, Denied> {
+    pub async fn client_problems(&self) -> Result<LeaderReport, Denied> {
         self.call(Lane::Report, |service| Ok(service.client_problems())).await
     }
 

@@ -12,7 +12,7 @@ use mooseng_core::identity::Principal;
 use mooseng_core::plant;
 use mooseng_meta_raft::handle::Denied;
 use mooseng_net::holdings::REPORTED_MAX;
-use mooseng_net::proto::admin::SessionStatus;
+use mooseng_net::proto::admin::{LeaderReport, SessionStatus};
 use mooseng_net::proto::metadata::{ClientInfo, OpenFiles};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,15 +34,6 @@ pub struct ClientRecord {
 }
 
 pub type ClientRecords = BTreeMap<SessionId, Arc<ClientRecord>>;
-
-/// Some of the problems that running mounts report. The fields are those of the leader's report.
-#[derive(Default)]
-pub struct ClientProblems {
-    pub lost_and_found: Vec<String>,
-    pub stalled_sessions: Vec<u64>,
-    pub stalled_export_sessions: Vec<u64>,
-    pub lost_and_found_sessions: Vec<u64>,
-}
 
 impl ClientRecord {
     /// Only the report of an operator's mount may change the verdict of `status`, or put text there.
@@ -125,7 +116,8 @@ impl FileStateMachine {
         Ok(page.collect())
     }
 
-    pub(crate) fn client_problems(&self) -> ClientProblems {
+    /// A report that has only some of the problems of running mounts.
+    pub(crate) fn client_problems(&self) -> LeaderReport {
         let with = |is_operator: bool, has_problem: fn(&ClientInfo) -> bool| {
             let is_listed =
                 move |client: &ClientRecord| client.is_operator() == is_operator && has_problem(&client.info);
@@ -136,11 +128,12 @@ impl FileStateMachine {
         };
         let paths =
             BTreeSet::from_iter(with(true, |_| true).flat_map(|(_, client)| &client.info.lost_and_found));
-        ClientProblems {
+        LeaderReport {
             lost_and_found: paths.into_iter().take(LISTED_MAX).cloned().collect(),
             stalled_sessions: sessions(true, |info| info.is_stalled),
             stalled_export_sessions: sessions(false, |info| info.is_stalled),
             lost_and_found_sessions: sessions(false, |info| !info.lost_and_found.is_empty()),
+            ..LeaderReport::default()
         }
     }
 
