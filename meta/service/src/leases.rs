@@ -615,10 +615,9 @@ impl LeaseTable {
         let epoch = entry.epoch;
         let is_old =
             |lease: &Lease| lease.epoch != epoch || plant!("confirmation-drops-new-leases", false, true);
-        let old: Vec<InodeId> =
-            entry.leases.iter().filter(|(_, lease)| is_old(lease)).map(|(inode, _)| *inode).collect();
+        let old =
+            Vec::from_iter(entry.leases.extract_if(.., |_, lease| is_old(lease)).map(|(inode, _)| inode));
         for inode in &old {
-            entry.leases.remove(inode);
             if let Some(number) = entry.recalled.remove(inode) {
                 entry.recalls.remove(&number);
             }
@@ -660,10 +659,7 @@ impl LeaseTable {
     }
 
     fn expire_cooldowns(&mut self, now: Instant) {
-        while let Some((until, inode)) = self.cooldowns.front().copied()
-            && until <= now
-        {
-            self.cooldowns.pop_front();
+        while let Some((until, inode)) = self.cooldowns.pop_front_if(|(until, _)| *until <= now) {
             if self.contended.get(&inode) == Some(&until) {
                 self.contended.remove(&inode);
                 self.reserved.remove(&inode);

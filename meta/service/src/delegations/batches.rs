@@ -142,7 +142,7 @@ impl FileStateMachine {
     }
 
     /// How many servers have a committed log entry.
-    pub(super) fn inline_copies(&self) -> u32 {
+    pub(crate) fn inline_copies(&self) -> u32 {
         (self.group.replica().members().voters().len() / 2 + 1) as u32
     }
 

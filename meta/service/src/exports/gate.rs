@@ -364,8 +364,7 @@ impl<'a> Gate<'a> {
         let Climb { end, is_closed } = Climb::up_to(self.state, export, inode, reached, &self.steps_left);
         match end {
             ClimbEnd::ExportRoot => {}
-            ClimbEnd::ClusterRoot => return Err(Refusal::Stale),
-            ClimbEnd::Nowhere => return Err(Refusal::Stale),
+            ClimbEnd::ClusterRoot | ClimbEnd::Nowhere => return Err(Refusal::Stale),
             ClimbEnd::Undecided(why) => plant!("climb-ends-with-its-group", self.requester.verdict(why)?, ()),
         }
         // The refusal to search comes last: it must not reveal a directory outside the export.

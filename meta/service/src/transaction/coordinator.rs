@@ -341,9 +341,8 @@ impl TransactionLeader {
     }
 
     fn take_changes(&mut self, is_wanted: impl Fn(&Change) -> bool) -> Vec<Change> {
-        let requests = self.changes.values().filter(|change| is_wanted(change)).map(|change| change.request);
-        let requests: Vec<RequestId> = requests.collect();
-        let mut changes: Vec<Change> = requests.iter().filter_map(|id| self.changes.remove(id)).collect();
+        let taken = self.changes.extract_if(.., |_, change| is_wanted(change));
+        let mut changes = Vec::from_iter(taken.map(|(_, change)| change));
         changes.sort_by_key(|change| change.age);
         changes
     }

@@ -104,7 +104,7 @@ impl FileStateMachine {
         if inline == 0 {
             return None;
         }
-        let copies = self.group.replica().members().voters().len() / 2 + 1;
+        let copies = self.inline_copies() as usize;
         let is_durable =
             inline_slices(command).all(|info| copies > usize::from(info.class.losses_at_commit()));
         let fits = self.inline_taken() + self.inline_in_flight() + inline <= self.config.inline_bytes_max;
