@@ -48,23 +48,16 @@
 
 use super::members::Members;
 use mooseng_core::id::ReplicaId;
+use mooseng_net::proto::raft::ReplicaState;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// A replica's health, as reported to its peers.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ReplicaHealth {
-    Serving,
-    Waiting,
-    Damaged,
-    Absent,
-}
 
 /// A reply to an inquiry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InquiryAnswer {
     /// The replying replica; `None` if that address hosts none.
     pub replica: Option<ReplicaId>,
-    pub health: ReplicaHealth,
+    /// Never `Unspecified`.
+    pub health: ReplicaState,
     pub term: u64,
     pub end: LogEnd,
     /// Its acknowledgements may have counted toward a quorum: it is a voter, or its log may have promoted it.
@@ -75,7 +68,7 @@ pub struct InquiryAnswer {
 
 impl InquiryAnswer {
     /// The answer for an absent or lost replica.
-    pub fn without_log(replica: Option<ReplicaId>, health: ReplicaHealth) -> Self {
+    pub fn without_log(replica: Option<ReplicaId>, health: ReplicaState) -> Self {
         let (end, members) = (LogEnd::default(), Members::default());
         Self { replica, health, term: 0, end, counted: true, commit: 0, members }
     }
@@ -127,12 +120,12 @@ impl Inquiry {
     pub fn answered(&mut self, asked: ReplicaId, answer: &InquiryAnswer) {
         // An absent or damaged voter will never report a log. If another replica has replaced it, the reply
         // counts for the replacement only.
-        let has_log = matches!(answer.health, ReplicaHealth::Serving | ReplicaHealth::Waiting);
+        let has_log = matches!(answer.health, ReplicaState::Serving | ReplicaState::Waiting);
         let mut reported = if has_log { (answer.term, answer.end) } else { (0, LogEnd::default()) };
         if !answer.counted {
             reported.1 = LogEnd::default();
         }
-        if answer.health == ReplicaHealth::Serving {
+        if answer.health == ReplicaState::Serving {
             self.serving.extend(answer.replica);
         }
         self.answers.insert(asked, (0, LogEnd::default()));
@@ -178,7 +171,7 @@ mod tests {
     use super::*;
     use crate::fixtures::members;
 
-    fn answer(replica: u64, health: ReplicaHealth, term: u64, end: (u64, u64)) -> InquiryAnswer {
+    fn answer(replica: u64, health: ReplicaState, term: u64, end: (u64, u64)) -> InquiryAnswer {
         let end = LogEnd { term: end.0, index: end.1 };
         let (replica, members) = (Some(ReplicaId(replica)), members(&[1, 2, 3]));
         InquiryAnswer { replica, health, term, end, counted: true, commit: 5, members }
@@ -189,10 +182,10 @@ mod tests {
     #[test]
     fn inquiry_waits_for_every_other_voter() {
         let mut inquiry = Inquiry::new(ReplicaId(1), members(&[1, 2, 3]), 5);
-        inquiry.answered(ReplicaId(2), &answer(2, ReplicaHealth::Serving, 6, (4, 2)));
+        inquiry.answered(ReplicaId(2), &answer(2, ReplicaState::Serving, 6, (4, 2)));
         assert_eq!(inquiry.unanswered(), [ReplicaId(3)]);
         assert_eq!(inquiry.result(3, OWN_END), None);
-        inquiry.answered(ReplicaId(3), &answer(3, ReplicaHealth::Waiting, 4, (3, 9)));
+        inquiry.answered(ReplicaId(3), &answer(3, ReplicaState::Waiting, 4, (3, 9)));
         let required_end = LogEnd { term: 4, index: 2 };
         assert_eq!(inquiry.result(3, OWN_END), Some(InquiryResult { term: 6, required_end }));
     }
@@ -202,28 +195,28 @@ mod tests {
         let alone = Inquiry::new(ReplicaId(1), members(&[1]), 5);
         assert!(alone.result(3, OWN_END).is_some() && !alone.is_conclusive());
         let mut inquiry = Inquiry::new(ReplicaId(1), members(&[1, 2, 3]), 5);
-        inquiry.answered(ReplicaId(2), &answer(2, ReplicaHealth::Serving, 6, (4, 2)));
-        inquiry.answered(ReplicaId(3), &answer(3, ReplicaHealth::Waiting, 4, (3, 9)));
+        inquiry.answered(ReplicaId(2), &answer(2, ReplicaState::Serving, 6, (4, 2)));
+        inquiry.answered(ReplicaId(3), &answer(3, ReplicaState::Waiting, 4, (3, 9)));
         assert!(!inquiry.is_conclusive());
-        inquiry.answered(ReplicaId(3), &answer(3, ReplicaHealth::Serving, 4, (3, 9)));
+        inquiry.answered(ReplicaId(3), &answer(3, ReplicaState::Serving, 4, (3, 9)));
         assert!(inquiry.is_conclusive());
     }
 
     #[test]
     fn damaged_voters_log_end_is_ignored() {
         let mut inquiry = Inquiry::new(ReplicaId(1), members(&[1, 2, 3]), 5);
-        inquiry.answered(ReplicaId(2), &answer(2, ReplicaHealth::Damaged, 90, (90, 90)));
-        inquiry.answered(ReplicaId(3), &answer(3, ReplicaHealth::Serving, 4, (2, 9)));
+        inquiry.answered(ReplicaId(2), &answer(2, ReplicaState::Damaged, 90, (90, 90)));
+        inquiry.answered(ReplicaId(3), &answer(3, ReplicaState::Serving, 4, (2, 9)));
         assert_eq!(inquiry.result(3, OWN_END), Some(InquiryResult { term: 4, required_end: OWN_END }));
     }
 
     #[test]
     fn log_end_is_dropped_when_its_voter_is_lost() {
         let mut inquiry = Inquiry::new(ReplicaId(1), members(&[1, 2, 3]), 5);
-        inquiry.answered(ReplicaId(2), &answer(2, ReplicaHealth::Serving, 4, (4, 20)));
-        inquiry.answered(ReplicaId(3), &answer(3, ReplicaHealth::Serving, 4, (3, 9)));
+        inquiry.answered(ReplicaId(2), &answer(2, ReplicaState::Serving, 4, (4, 20)));
+        inquiry.answered(ReplicaId(3), &answer(3, ReplicaState::Serving, 4, (3, 9)));
         assert_eq!(inquiry.ahead_of(LogEnd { term: 3, index: 9 }), [ReplicaId(2)]);
-        inquiry.answered(ReplicaId(2), &answer(2, ReplicaHealth::Damaged, 0, (0, 0)));
+        inquiry.answered(ReplicaId(2), &answer(2, ReplicaState::Damaged, 0, (0, 0)));
         let required_end = LogEnd { term: 3, index: 9 };
         assert_eq!(inquiry.result(3, OWN_END), Some(InquiryResult { term: 4, required_end }));
     }
@@ -232,11 +225,11 @@ mod tests {
     #[test]
     fn learners_log_end_is_ignored_unless_it_may_have_counted() {
         let mut inquiry = Inquiry::new(ReplicaId(1), members(&[1, 2, 3]), 5);
-        inquiry.answered(ReplicaId(3), &answer(3, ReplicaHealth::Serving, 3, (3, 6)));
-        let learner = InquiryAnswer { counted: false, ..answer(4, ReplicaHealth::Serving, 5, (3, 8)) };
+        inquiry.answered(ReplicaId(3), &answer(3, ReplicaState::Serving, 3, (3, 6)));
+        let learner = InquiryAnswer { counted: false, ..answer(4, ReplicaState::Serving, 5, (3, 8)) };
         inquiry.answered(ReplicaId(2), &learner);
         assert_eq!(inquiry.result(3, OWN_END), Some(InquiryResult { term: 5, required_end: OWN_END }));
-        inquiry.answered(ReplicaId(2), &answer(4, ReplicaHealth::Serving, 5, (3, 8)));
+        inquiry.answered(ReplicaId(2), &answer(4, ReplicaState::Serving, 5, (3, 8)));
         let required_end = inquiry.result(3, OWN_END).unwrap().required_end;
         assert_eq!(required_end, LogEnd { term: 3, index: 8 }, "4 is now a voter");
     }
@@ -244,7 +237,7 @@ mod tests {
     #[test]
     fn newly_added_voters_are_queried_too() {
         let mut inquiry = Inquiry::new(ReplicaId(1), members(&[1, 2, 3]), 5);
-        let mut newer = answer(3, ReplicaHealth::Serving, 6, (6, 20));
+        let mut newer = answer(3, ReplicaState::Serving, 6, (6, 20));
         (newer.commit, newer.members) = (19, members(&[1, 3, 4]));
         inquiry.answered(ReplicaId(3), &newer);
         assert_eq!(inquiry.unanswered(), [ReplicaId(4)], "2 was replaced by 4");

@@ -18,7 +18,7 @@
 
 pub use output::{CommittedEntry, LeaderRefusal, Notice, OutgoingMessage, Output, SnapshotFetch, Stepped};
 
-use super::ambiguity::{Inquiry, InquiryAnswer, LogEnd, ReplicaHealth};
+use super::ambiguity::{Inquiry, InquiryAnswer, LogEnd};
 use super::check::{ReceiverState, RejectReason};
 use super::config::GroupConfig;
 use super::election::VotePromise;

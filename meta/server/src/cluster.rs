@@ -100,7 +100,7 @@ fn group_status(group: GroupId, view: &GroupView) -> GroupStatus {
     GroupStatus {
         group: group.0,
         replica: view.answer.replica.map_or(0, |replica| replica.0),
-        state: ReplicaState::from(view.answer.health) as i32,
+        state: view.answer.health as i32,
         leader,
         leader_address: leader_address.unwrap_or_default(),
         term: view.answer.term,

@@ -18,9 +18,9 @@ use mooseng_core::plant;
 use mooseng_core::random::Rng;
 use mooseng_core::sync::Mutex;
 use mooseng_meta_maintenance::upgrade::RestartPlanner;
-use mooseng_meta_raft::ambiguity::ReplicaHealth;
 use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_state::command::CommandKind;
+use mooseng_net::proto::raft::ReplicaState;
 use mooseng_net::proto::upgrade::{
     AskRestartReply, AskRestartRequest, DescribeProcessRequest, FinishUpgradeReply, FinishUpgradeRequest,
     PermitRestartReply, PermitRestartRequest, Process, ProcessReport, ReplicaReport, Upgrade,
@@ -57,7 +57,7 @@ impl UpgradeService {
     /// The view of this server's replica of a group, if it serves.
     async fn serving_view(&self, group: GroupId) -> Option<GroupView> {
         let (view, _) = self.replicas.serving(group).ok()?.copy().await.ok()?;
-        (view.answer.health == ReplicaHealth::Serving).then_some(view)
+        (view.answer.health == ReplicaState::Serving).then_some(view)
     }
 
     /// Does a server wait for this leader's permission to restart?

@@ -4,12 +4,12 @@ use crate::testbed::{Testbed, address, assert_guards, change, name, node};
 use mooseng_core::env::{OpenMode, sleep};
 use mooseng_core::id::{GroupId, InodeId, ReplicaId, ServerId, SessionId};
 use mooseng_core::namespace::{Caller, Name, Op};
-use mooseng_meta_raft::ambiguity::ReplicaHealth;
 use mooseng_meta_raft::disk_space::SpaceLevel;
 use mooseng_meta_raft::handle::{Denied, Input, MemberRequest};
 use mooseng_meta_raft::inbox::Lane;
 use mooseng_meta_raft::members::Newcomer;
 use mooseng_meta_state::command::CommandKind;
+use mooseng_net::proto::raft::ReplicaState;
 use mooseng_net::rpc::Code;
 use mooseng_sim_machine::{Fault, Spot};
 use mooseng_storage::snapshot;
@@ -406,7 +406,7 @@ fn an_emptied_voter_does_not_confirm_a_damaged_tail() {
 
 #[test]
 fn a_damaged_tail_and_an_emptied_voter_of_five_need_no_operator() {
-    assert_eq!(damaged_and_emptied(5).view(1).answer.health, ReplicaHealth::Serving);
+    assert_eq!(damaged_and_emptied(5).view(1).answer.health, ReplicaState::Serving);
 }
 
 #[test]
@@ -432,7 +432,7 @@ fn a_replica_with_a_damaged_tail_votes_again_once_the_dead_voter_is_replaced() {
     group.start(6);
     group.wait(80);
     let answer = group.view(1).answer;
-    assert_eq!(answer.health, ReplicaHealth::Serving);
+    assert_eq!(answer.health, ReplicaState::Serving);
     assert!(answer.members.votes(ReplicaId(1)) && !answer.members.votes(ReplicaId(5)));
 }
 

@@ -20,7 +20,6 @@ use mooseng_core::sync::Mutex;
 use mooseng_core::visits;
 use mooseng_meta_maintenance::group_balance::BalanceConfig;
 use mooseng_meta_maintenance::repair::RepairHook;
-use mooseng_meta_raft::ambiguity::ReplicaHealth;
 use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_raft::records::ENTRY_BYTES;
 use mooseng_meta_raft::stream;
@@ -28,6 +27,7 @@ use mooseng_meta_server::{self as server, FormatConfig, MetaServerConfig, Tap};
 use mooseng_meta_service::{ApplyHook, FileServiceHandle};
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::{State, StateConfig, check};
+use mooseng_net::proto::raft::ReplicaState;
 use mooseng_net::rpc::hello::Versions;
 use mooseng_net::rpc::{Admission, ChannelConfig};
 use mooseng_sim_machine::{Control, NodeConfig, NodeId, Sim, Simulated, lock};
@@ -289,7 +289,7 @@ impl MetaServers {
         let mut found = Vec::new();
         for ((number, group), view, _) in self.copies(sim) {
             let (node, newest) = (self.nodes[number as usize - 1], view.snapshot);
-            if newest == 0 || view.answer.health != ReplicaHealth::Serving || !sim.is_up(node) {
+            if newest == 0 || view.answer.health != ReplicaState::Serving || !sim.is_up(node) {
                 continue;
             }
             let (env, directory) = (sim.env(node), format!("group-{}", group.0));
@@ -355,7 +355,7 @@ fn final_replica((number, group): (u32, GroupId), view: &GroupView, state: &Stat
         replica,
         applied: view.applied,
         hash: state.hash(),
-        serving: view.answer.health == ReplicaHealth::Serving && voter,
+        serving: view.answer.health == ReplicaState::Serving && voter,
         members: view.answer.members.clone(),
         tree: TreeDump {
             inodes: inodes_by_id(state),

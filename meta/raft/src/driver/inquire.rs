@@ -3,7 +3,7 @@
 
 use super::RaftGroup;
 use crate::Members;
-use crate::ambiguity::{InquiryAnswer, LogEnd, ReplicaHealth};
+use crate::ambiguity::{InquiryAnswer, LogEnd};
 use crate::handle::Input;
 use crate::inbox::Lane;
 use crate::machine::StateMachine;
@@ -45,7 +45,7 @@ impl<M: StateMachine> RaftGroup<M> {
         }
         for peer in targets {
             if self.config.dead_replicas.contains(&peer) {
-                self.answered(peer, Some(InquiryAnswer::without_log(Some(peer), ReplicaHealth::Damaged)));
+                self.answered(peer, Some(InquiryAnswer::without_log(Some(peer), ReplicaState::Damaged)));
             } else {
                 self.send_inquiry(peer);
             }
@@ -120,7 +120,7 @@ impl<M: StateMachine> RaftGroup<M> {
     fn keeps_waiting(&mut self, peer: ReplicaId, answer: &InquiryAnswer) -> bool {
         let Some(tail) = self.uncertain.as_mut().filter(|tail| tail.is_unreadable) else { return false };
         let Some(members) = self.replica.inquired_members() else { return false };
-        let has_log = matches!(answer.health, ReplicaHealth::Serving | ReplicaHealth::Waiting);
+        let has_log = matches!(answer.health, ReplicaState::Serving | ReplicaState::Waiting);
         if has_log || self.config.dead_replicas.contains(&peer) {
             tail.lost.remove(&peer);
             return false;
@@ -144,17 +144,6 @@ impl<M: StateMachine> RaftGroup<M> {
     }
 }
 
-impl From<ReplicaHealth> for ReplicaState {
-    fn from(health: ReplicaHealth) -> Self {
-        match health {
-            ReplicaHealth::Serving => Self::Serving,
-            ReplicaHealth::Waiting => Self::Waiting,
-            ReplicaHealth::Damaged => Self::Damaged,
-            ReplicaHealth::Absent => Self::Absent,
-        }
-    }
-}
-
 /// Converts an answer to its wire form.
 pub fn to_reply(answer: &InquiryAnswer) -> InquireReply {
     let raw = |replicas: Vec<ReplicaId>| replicas.into_iter().map(|replica| replica.0).collect();
@@ -162,7 +151,7 @@ pub fn to_reply(answer: &InquiryAnswer) -> InquireReply {
         term: answer.term,
         last_index: answer.end.index,
         last_term: plant!("inquiry-reply-ends-log-in-current-term", answer.end.term, answer.term),
-        state: ReplicaState::from(answer.health) as i32,
+        state: answer.health as i32,
         voters: raw(answer.members.voters()),
         learners: raw(answer.members.learners()),
         commit: answer.commit,
@@ -174,13 +163,8 @@ pub fn to_reply(answer: &InquiryAnswer) -> InquireReply {
 
 /// Parses a reply. Returns `None` if it is malformed, which counts as no reply.
 pub fn parse_reply(reply: &InquireReply) -> Option<InquiryAnswer> {
-    let health = match ReplicaState::try_from(reply.state).ok()? {
-        ReplicaState::Serving => ReplicaHealth::Serving,
-        ReplicaState::Waiting => ReplicaHealth::Waiting,
-        ReplicaState::Damaged => ReplicaHealth::Damaged,
-        ReplicaState::Absent => ReplicaHealth::Absent,
-        ReplicaState::Unspecified => return None,
-    };
+    let health =
+        ReplicaState::try_from(reply.state).ok().filter(|state| *state != ReplicaState::Unspecified)?;
     let members = if reply.members.is_empty() {
         Members::default()
     } else {

@@ -1,10 +1,11 @@
 //! Recovery from an uncertain log tail, and fencing. See [`crate::ambiguity`].
 
 use super::ready::{decode_change, dry_run};
-use super::{Inquiry, InquiryAnswer, LogEnd, Members, Notice, Replica, ReplicaHealth, ReplicaMode};
+use super::{Inquiry, InquiryAnswer, LogEnd, Members, Notice, Replica, ReplicaMode};
 use mooseng_core::id::ReplicaId;
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
+use mooseng_net::proto::raft::ReplicaState;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 use raft::{GetEntriesContext, ProgressTracker};
@@ -162,9 +163,9 @@ impl Replica {
     /// This replica's reply to an inquiry.
     pub fn answer(&self) -> InquiryAnswer {
         let health = match &self.mode {
-            ReplicaMode::Serving => ReplicaHealth::Serving,
-            ReplicaMode::Inquiring(_) | ReplicaMode::CatchingUp { .. } => ReplicaHealth::Waiting,
-            ReplicaMode::Fenced(_) => ReplicaHealth::Damaged,
+            ReplicaMode::Serving => ReplicaState::Serving,
+            ReplicaMode::Inquiring(_) | ReplicaMode::CatchingUp { .. } => ReplicaState::Waiting,
+            ReplicaMode::Fenced(_) => ReplicaState::Damaged,
         };
         InquiryAnswer {
             replica: Some(self.own),

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use mooseng_core::env::{Body, sleep};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::plant;
-use mooseng_meta_raft::ambiguity::{InquiryAnswer, ReplicaHealth};
+use mooseng_meta_raft::ambiguity::InquiryAnswer;
 use mooseng_meta_raft::driver::{divergence, inquire};
 use mooseng_meta_raft::handle::Input;
 use mooseng_meta_raft::inbox::Lane;
 use mooseng_net::proto::raft::{
     FetchSnapshotReply, FetchSnapshotRequest, InquireReply, InquireRequest, LinkCheck, Raft, RaftMessage,
-    StateHash,
+    ReplicaState, StateHash,
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use mooseng_storage::{SnapshotReader, StorageError};
@@ -63,10 +63,10 @@ impl Raft for Service {
             Some(HostedReplica::Absent) if was_dropped(&self.server.env, group).await != Ok(false) => {
                 return Err(Status::unavailable(format!("{group} has moved")));
             }
-            None | Some(HostedReplica::Absent) => InquiryAnswer::without_log(None, ReplicaHealth::Absent),
+            None | Some(HostedReplica::Absent) => InquiryAnswer::without_log(None, ReplicaState::Absent),
             Some(HostedReplica::Lost(replica)) => {
                 plant!("lost-replica-refuses-inquiries", (), drop(self.server.replicas.serving(group)?));
-                InquiryAnswer::without_log(replica, ReplicaHealth::Damaged)
+                InquiryAnswer::without_log(replica, ReplicaState::Damaged)
             }
             Some(HostedReplica::Starting) => {
                 return Err(Status::unavailable(format!("{group} is starting")));

@@ -9,9 +9,9 @@ use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::sync::Mutex;
 use mooseng_meta_raft::Members;
-use mooseng_meta_raft::ambiguity::ReplicaHealth;
 use mooseng_meta_raft::handle::GroupView;
 use mooseng_net::proto::cluster::{ClusterClient, RemoveReplicaRequest, TransferLeaderRequest};
+use mooseng_net::proto::raft::ReplicaState;
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_sim_machine::{Control, Fault, NodeId, Simulated, lock};
 use mooseng_sim_plan::{NodeName, Plan, WIRE_VERSION};
@@ -145,7 +145,7 @@ impl Operator {
             return false;
         };
         for (server, view) in views {
-            let has_replica = view.answer.replica.is_some() && view.answer.health == ReplicaHealth::Serving;
+            let has_replica = view.answer.replica.is_some() && view.answer.health == ReplicaState::Serving;
             if has_replica && group.replicas_on(server).is_empty() {
                 self.switch_off(server);
             }

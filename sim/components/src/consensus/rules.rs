@@ -6,13 +6,14 @@ use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_meta_raft::Members;
-use mooseng_meta_raft::ambiguity::{Inquiry, InquiryAnswer, InquiryResult, LogEnd, ReplicaHealth};
+use mooseng_meta_raft::ambiguity::{Inquiry, InquiryAnswer, InquiryResult, LogEnd};
 use mooseng_meta_raft::disk_space::{DiskReserve, SpaceLevel, majority_has_space};
 use mooseng_meta_raft::driver::inquire;
 use mooseng_meta_raft::hash_vote::{HashReport, HashVerdict, HashVote};
 use mooseng_meta_raft::inbox::{Inbox, Lane};
 use mooseng_meta_raft::quiescence::{Partner, Presence, PresenceTable};
 use mooseng_meta_raft::recent_hashes::RecentHashes;
+use mooseng_net::proto::raft::ReplicaState;
 use raft::eraftpb::ConfState;
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -40,7 +41,7 @@ fn draw_members(rng: &mut ChaCha8Rng) -> Members {
 }
 
 fn draw_answer(rng: &mut ChaCha8Rng, asked: u64) -> InquiryAnswer {
-    use ReplicaHealth::{Absent, Damaged, Serving, Waiting};
+    use ReplicaState::{Absent, Damaged, Serving, Waiting};
     let (health, replacement) = (*rng.pick(&[Serving, Serving, Waiting, Damaged, Absent]), rng.between(2, 6));
     InquiryAnswer {
         replica: (health != Absent).then(|| ReplicaId(*rng.pick(&[asked, asked, replacement]))),
@@ -63,10 +64,10 @@ fn inquiry(rng: &mut ChaCha8Rng) -> Checked {
         let answer = draw_answer(rng, asked.0);
         same("reply", inquire::parse_reply(&inquire::to_reply(&answer)).as_ref(), Some(&answer))?;
         inquiry.answered(asked, &answer);
-        let has_log = !matches!(answer.health, ReplicaHealth::Damaged | ReplicaHealth::Absent);
+        let has_log = !matches!(answer.health, ReplicaState::Damaged | ReplicaState::Absent);
         logs.insert(asked, None);
         logs.extend(answer.replica.map(|replica| (replica, has_log.then(|| answer.clone()))));
-        serving.extend(answer.replica.filter(|_| answer.health == ReplicaHealth::Serving));
+        serving.extend(answer.replica.filter(|_| answer.health == ReplicaState::Serving));
         if has_log && !answer.members.is_empty() && answer.commit > newest.commit {
             newest = answer;
         }

@@ -2,8 +2,9 @@
 
 use super::super::*;
 use super::group::Group;
-use crate::ambiguity::{InquiryAnswer, LogEnd, ReplicaHealth};
+use crate::ambiguity::{InquiryAnswer, LogEnd};
 use crate::fixtures::{entry, message};
+use mooseng_net::proto::raft::ReplicaState;
 use raft::eraftpb::EntryType;
 
 #[test]
@@ -16,7 +17,7 @@ fn inquiring_replica_sends_no_raft_messages_and_queries_all_voters() {
     t.delivered.clear();
     t.ticks(30);
     assert!(t.delivered.iter().all(|(source, _)| *source != 3));
-    assert_eq!(t.replica(3).answer().health, ReplicaHealth::Waiting);
+    assert_eq!(t.replica(3).answer().health, ReplicaState::Waiting);
     t.inquire();
     assert!(!t.replica(3).is_inquiring());
     t.ticks(4);
@@ -106,7 +107,7 @@ fn two_uncertain_voters_of_five_block_elections_until_the_dead_one_is_declared_l
         assert_eq!(t.leader(), None, "only 2 and 3 may vote");
     }
     // The driver supplies this answer for each voter that the operator lists in `dead_replicas`.
-    let (now, lost) = (t.now, InquiryAnswer::without_log(Some(ReplicaId(1)), ReplicaHealth::Damaged));
+    let (now, lost) = (t.now, InquiryAnswer::without_log(Some(ReplicaId(1)), ReplicaState::Damaged));
     for id in [4, 5] {
         t.replica(id).answered(ReplicaId(1), &lost, now);
     }
@@ -151,7 +152,7 @@ fn possibly_lost_vote_is_not_granted_again() {
     for (id, term) in [(1, term + 4), (3, term)] {
         let members = t.replica(1).members().clone();
         let (replica, end) = (Some(ReplicaId(id)), LogEnd { term, index: 2 });
-        let health = ReplicaHealth::Serving;
+        let health = ReplicaState::Serving;
         let answer = InquiryAnswer { replica, health, term, end, counted: true, commit: 1, members };
         t.replica(2).answered(ReplicaId(id), &answer, now);
     }
@@ -185,7 +186,7 @@ fn fenced_replica_stops_participating() {
     t.replica(3).fence("its state differs".into());
     t.put(1, "a");
     assert_eq!(t.state(3), "");
-    assert_eq!(t.replica(3).answer().health, ReplicaHealth::Damaged);
+    assert_eq!(t.replica(3).answer().health, ReplicaState::Damaged);
     t.crash(2);
     t.put(1, "b");
     assert_eq!(t.state(1), "a", "two of three are gone");

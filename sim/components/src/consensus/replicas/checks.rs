@@ -9,8 +9,9 @@ use mooseng_core::id::ReplicaId;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_meta_raft::Members;
-use mooseng_meta_raft::ambiguity::{LogEnd, ReplicaHealth};
+use mooseng_meta_raft::ambiguity::LogEnd;
 use mooseng_meta_raft::replica::{Notice, OutgoingMessage, Output, Stepped};
+use mooseng_net::proto::raft::ReplicaState;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeType, ConfChangeV2, Entry, EntryType, Message, MessageType as Kind};
 use std::collections::BTreeMap;
@@ -309,7 +310,7 @@ impl Turn<'_> {
         let (answer, Process { replica, expected, .. }) = (peer.replica.answer(), &mut *self.own);
         let (was_inquiring, mut found) = (replica.is_inquiring(), (0, LogEnd::default()));
         if peer.replica.fenced().is_none() {
-            let health = if peer.is_recovering() { ReplicaHealth::Waiting } else { ReplicaHealth::Serving };
+            let health = if peer.is_recovering() { ReplicaState::Waiting } else { ReplicaState::Serving };
             let truth = (health, peer.written.end(), peer.expected.applied, peer.may_have_counted());
             same("answer", (answer.health, answer.end, answer.commit, answer.counted), truth)?;
             // Later terms cannot have the vote that it may have lost.

@@ -5,7 +5,6 @@ use crate::consensus::{one_in, same};
 use crate::{Checked, ensure};
 use mooseng_core::id::GroupId;
 use mooseng_core::time::Instant;
-use mooseng_meta_raft::ambiguity::ReplicaHealth;
 use mooseng_meta_raft::disk_space::SpaceLevel;
 use mooseng_meta_raft::handle::Denied;
 use mooseng_net::proto::cluster::{ClusterClient, StatusRequest};
@@ -76,7 +75,7 @@ impl Cluster<'_> {
         for server in self.running() {
             let view = self.view(server, group)?;
             let replica = view.answer.replica.ok_or("a view names no replica")?;
-            same(format!("health of server {server}"), view.answer.health, ReplicaHealth::Serving)?;
+            same(format!("health of server {server}"), view.answer.health, ReplicaState::Serving)?;
             same("disk space", view.space_level, SpaceLevel::Enough)?;
             same(format!("index applied by server {server}"), view.applied, first.answer.end.index)?;
             same("final hash", view.state_hash, first.state_hash)?;
@@ -166,7 +165,7 @@ impl Cluster<'_> {
         for group in self.config.groups.clone() {
             if !lock(&self.watcher).harmed.contains(&(server, group)) {
                 let view = self.within(500, |cluster| cluster.view(server, group))?;
-                same("health after a restart", view.answer.health, ReplicaHealth::Serving)?;
+                same("health after a restart", view.answer.health, ReplicaState::Serving)?;
                 ensure!(self.snapshot_files(server, group)?.len() <= 2, "a restart keeps old snapshots");
             }
         }

@@ -5,8 +5,8 @@ use crate::Checked;
 use crate::consensus::one_in;
 use mooseng_core::id::GroupId;
 use mooseng_core::random::Rng;
-use mooseng_meta_raft::ambiguity::ReplicaHealth;
 use mooseng_meta_raft::handle::Input;
+use mooseng_net::proto::raft::ReplicaState;
 use mooseng_sim_machine::{Fault, NodeId, OperationKind, Spot, Timing, Trigger, lock};
 use std::time::Duration;
 
@@ -152,7 +152,7 @@ impl Cluster<'_> {
             cluster.heal();
             let mut views =
                 cluster.running().into_iter().flat_map(|server| cluster.view(server, GroupId::ROOT));
-            let waits = views.any(|view| view.answer.health == ReplicaHealth::Waiting);
+            let waits = views.any(|view| view.answer.health == ReplicaState::Waiting);
             if waits { Ok(()) } else { cluster.check_agreement(GroupId::ROOT) }
         })?;
         self.trial.sim.revive(NodeId(dead));
