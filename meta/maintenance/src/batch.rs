@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 /// Slice IDs in ascending order.
-pub(crate) type SliceIds<'a> = Box<dyn Iterator<Item = SliceId> + 'a>;
+pub type SliceIds<'a> = Box<dyn Iterator<Item = SliceId> + 'a>;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Batch {

@@ -29,7 +29,7 @@ pub use speed::RepairSpeed;
 pub use survivors::Survivors;
 pub use window::{RoundResults, Window};
 
-use crate::batch::{self, Batch};
+use crate::batch::{self, Batch, SliceIds};
 use crate::registry::{Registry, ServerLiveness};
 use mooseng_core::id::{GroupId, PartId, ServerId, SliceId};
 use mooseng_core::namespace::SliceInfo;
@@ -144,14 +144,8 @@ impl SliceCounts {
 }
 
 /// The slices from `from` on that may need a repair or a move.
-pub fn suspects<'a>(
-    state: &'a State,
-    registry: &'a Registry,
-    crowding: &'a Crowding,
-    now: Instant,
-    from: Option<SliceId>,
-) -> impl Iterator<Item = SliceId> + 'a {
-    let view = View { state, registry, now };
+pub fn suspects<'a>(view: View<'a>, crowding: &'a Crowding, from: Option<SliceId>) -> SliceIds<'a> {
+    let View { state, registry, now } = view;
     let is_leaving =
         |server| view.liveness(server) == ServerLiveness::Lost || state.disks.mode(server).is_draining();
     let mut lists = vec![batch::suspects(state, registry, from, is_leaving), Box::new(crowding.slices(from))];
@@ -161,28 +155,15 @@ pub fn suspects<'a>(
     batch::union(lists)
 }
 
-pub fn plan(
-    state: &State,
-    registry: &Registry,
-    failures: &Failures,
-    now: Instant,
-    batch: &Batch,
-) -> RepairPlan {
-    let view = View { state, registry, now };
-    let mut plan = scan(view, &Targets::new(view.candidates(), failures, now), batch);
+pub fn plan(view: View<'_>, failures: &Failures, batch: &Batch) -> RepairPlan {
+    let mut plan = scan(view, &Targets::new(view.candidates(), failures, view.now), batch);
     plan.orders.sort_by_cached_key(|order| (failures.urgency(order), order.slice.slice, order.index));
     plan
 }
 
 /// Counts up to `slices_max` slices that may lack parts. It plans no orders, which are most of the cost of [`plan`].
-pub fn count(
-    state: &State,
-    registry: &Registry,
-    now: Instant,
-    from: Option<SliceId>,
-    slices_max: usize,
-) -> RepairPlan {
-    let view = View { state, registry, now };
+pub fn count(view: View<'_>, from: Option<SliceId>, slices_max: usize) -> RepairPlan {
+    let View { state, registry, now } = view;
     let suspects =
         batch::suspects(state, registry, from, |server| view.liveness(server) != ServerLiveness::Alive);
     let batch = Batch::new(state, suspects, slices_max);
@@ -229,10 +210,10 @@ pub fn forget_lost(state: &State, registry: &Registry, now: Instant, info: &mut 
 
 /// The leader's view of chunk servers and their parts.
 #[derive(Clone, Copy)]
-struct View<'a> {
-    state: &'a State,
-    registry: &'a Registry,
-    now: Instant,
+pub struct View<'a> {
+    pub state: &'a State,
+    pub registry: &'a Registry,
+    pub now: Instant,
 }
 
 impl View<'_> {

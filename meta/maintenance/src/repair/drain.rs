@@ -104,15 +104,8 @@ pub enum StillNeeded {
 
 /// Checks that retiring a server loses no data, and no redundancy that the cluster still has. `slices` is a batch of
 /// the server's slices.
-pub fn check_retirement(
-    state: &State,
-    registry: &Registry,
-    now: Instant,
-    server: ServerId,
-    slices: &[SliceInfo],
-) -> Result<(), StillNeeded> {
-    let view = View { state, registry, now };
-    let parts = state.data.parts_digest(server).parts;
+pub fn check_retirement(view: View<'_>, server: ServerId, slices: &[SliceInfo]) -> Result<(), StillNeeded> {
+    let parts = view.state.data.parts_digest(server).parts;
     if parts > 0 && view.liveness(server) != ServerLiveness::Lost {
         return Err(StillNeeded::Parts(parts));
     }

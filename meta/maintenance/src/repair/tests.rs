@@ -95,7 +95,11 @@ impl Cluster {
     }
 
     fn plan_from(&self, from: Option<SliceId>, slices_max: usize) -> RepairPlan {
-        super::plan(&self.state, &self.registry, &self.failures, self.now, &self.batch(from, slices_max))
+        super::plan(
+            super::View { state: &self.state, registry: &self.registry, now: self.now },
+            &self.failures,
+            &self.batch(from, slices_max),
+        )
     }
 
     fn batch(&self, from: Option<SliceId>, slices_max: usize) -> Batch {
@@ -201,7 +205,11 @@ fn slices_most_at_risk_are_repaired_first() {
     assert_ne!(plan.orders[1].target, plan.orders[2].target, "two parts of one slice go to two servers");
     let counts = SliceCounts { live: 4, under_replicated: 4, at_risk: 3, unavailable: 0, lost: 0 };
     assert_eq!(plan.counts, counts);
-    let counted = super::count(&cluster.state, &cluster.registry, cluster.now, None, usize::MAX);
+    let counted = super::count(
+        super::View { state: &cluster.state, registry: &cluster.registry, now: cluster.now },
+        None,
+        usize::MAX,
+    );
     assert_eq!(counted, RepairPlan { orders: Vec::new(), ..plan });
 }
 

@@ -15,7 +15,7 @@ use mooseng_core::setting::Drain;
 use mooseng_core::time::Instant;
 use mooseng_core::{limit, plant, probe};
 use mooseng_meta_maintenance::batch::Batch;
-use mooseng_meta_maintenance::repair::{StillNeeded, Survivors, check_retirement};
+use mooseng_meta_maintenance::repair::{StillNeeded, Survivors, View, check_retirement};
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, ModeChange, Reply};
 use mooseng_net::convert::{self, DAMAGE_SLICES_MAX};
@@ -166,10 +166,12 @@ impl DrainService {
         loop {
             let Batch { slices, next } =
                 Batch::new(&state, state.data.slices_on(server, from), limit!(CHECKED_SLICES_MAX, 2));
-            check_retirement(&state, &registry, now, server, &slices).map_err(|why| {
-                probe!("a chunk server is still needed");
-                still_needed(server, why)
-            })?;
+            check_retirement(View { state: &state, registry: &registry, now }, server, &slices).map_err(
+                |why| {
+                    probe!("a chunk server is still needed");
+                    still_needed(server, why)
+                },
+            )?;
             let survivors = Survivors::new(&state, &registry, now, &slices);
             let count = self.count_unconfirmed(&state, survivors, after, now + INVENTORIES_MAX);
             if let slices @ 1.. = plant!("retirement-trusts-the-registry", count.await, 0) {

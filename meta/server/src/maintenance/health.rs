@@ -23,7 +23,11 @@ impl MaintenanceRound<'_> {
         let slices_max = self.server.config.maintenance.slices_max;
         let now = self.now();
         let from = cursor.from;
-        let batch = self.compute(move |state| repair::count(state, &registry, now, from, slices_max)).await;
+        let batch = self
+            .compute(move |state| {
+                repair::count(repair::View { state, registry: &registry, now }, from, slices_max)
+            })
+            .await;
         (cursor.from, cursor.lost) = (batch.next, cursor.lost.or(batch.lost.first().copied()));
         cursor.counts.add(batch.counts);
         search.add(&batch.lost);

@@ -123,9 +123,10 @@ impl MaintenanceRound<'_> {
         let sweep_max = self.server.config.maintenance.slices_max;
         let job = move |state: &State| {
             taken.update(state, &known.registry.classes, sweep_max);
-            let suspects = repair::suspects(state, &known.registry, &taken, known.now, from);
+            let view = repair::View { state, registry: &known.registry, now: known.now };
+            let suspects = repair::suspects(view, &taken, from);
             let batch = Batch::new(state, suspects, known.slices_max);
-            (repair::plan(state, &known.registry, &known.failures, known.now, &batch), taken)
+            (repair::plan(view, &known.failures, &batch), taken)
         };
         let (plan, updated) = self.compute(job).await;
         *crowding = updated;

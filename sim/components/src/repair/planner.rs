@@ -73,7 +73,7 @@ impl Planners {
         self.crowding.update(state, &registry.classes, usize::MAX);
         check_suspects(view, &self.crowding, history, from)?;
         let batch = Batch::new(state, state.data.slices_from(from).map(|info| info.slice), self.slices_max);
-        let mut plan = repair::plan(state, registry, failures, now, &batch);
+        let mut plan = repair::plan(repair::View { state, registry, now }, failures, &batch);
         let mut holds_batch = false;
         for order in &expected {
             let is_paused = history.is_paused_again(order.slice.slice, order.target, now);
@@ -178,7 +178,11 @@ fn check_suspects(
     history: &FailureHistory,
     from: Option<SliceId>,
 ) -> Checked {
-    let suspects = Vec::from_iter(repair::suspects(view.state, view.registry, crowding, view.now, from));
+    let suspects = Vec::from_iter(repair::suspects(
+        repair::View { state: view.state, registry: view.registry, now: view.now },
+        crowding,
+        from,
+    ));
     let is_sorted = suspects.is_sorted_by(|left, right| left < right);
     ensure!(is_sorted && suspects.iter().all(|slice| Some(*slice) >= from), "{suspects:?} are out of order");
     for order in view.orders(history, &Vec::from_iter(view.state.data.slices_from(from))) {
@@ -189,7 +193,11 @@ fn check_suspects(
 
 /// Checks what `status` and compaction learn about the slices.
 fn check_reports(view @ View { state, registry, now }: View<'_>) -> Checked {
-    same("the counts", repair::count(state, registry, now, None, 10_000), view.count(None, 10_000))?;
+    same(
+        "the counts",
+        repair::count(repair::View { state, registry, now }, None, 10_000),
+        view.count(None, 10_000),
+    )?;
     let counter = DrainCounter::new(state, registry, now);
     let (mut actual, mut expected) = (BTreeMap::new(), BTreeMap::<_, DrainProgress>::new());
     let may_return = |server| view.is_maintained(server) || view.liveness(server) != ServerLiveness::Lost;
@@ -231,7 +239,11 @@ fn check_retirement(
         (ServerLiveness::Lost, unreadable) => Err(StillNeeded::Slices(unreadable as u64)),
         _ => Err(StillNeeded::Parts(held.len() as u64)),
     };
-    same("the retirement", repair::check_retirement(state, registry, now, server, &held), expected)?;
+    same(
+        "the retirement",
+        repair::check_retirement(repair::View { state, registry, now }, server, &held),
+        expected,
+    )?;
     let mut survivors = Survivors::new(state, registry, now, &held);
     let parts = readable.iter().flat_map(|info| {
         view.readable(info).into_iter().map(|(index, holder)| (holder, PartId { slice: info.slice, index }))

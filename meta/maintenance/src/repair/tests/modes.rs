@@ -123,9 +123,7 @@ fn a_server_is_retired_only_if_it_is_empty_or_lost_and_not_needed() {
     cluster.slice(1, "copies=2", &[1, 2]);
     let check = |cluster: &Cluster, server| {
         check_retirement(
-            &cluster.state,
-            &cluster.registry,
-            cluster.now,
+            crate::repair::View { state: &cluster.state, registry: &cluster.registry, now: cluster.now },
             ServerId(server),
             &cluster.batch(None, 9).slices,
         )

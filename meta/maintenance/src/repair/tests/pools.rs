@@ -93,7 +93,7 @@ fn misplaced_parts_are_counted_in_batches_and_wait_for_space() {
     let mut found = |Cluster { state, registry, now, .. }: &Cluster| {
         (0..12).for_each(|_| crowding.update(state, &registry.classes, 7));
         let bytes: u64 = crowding.misplaced_bytes().values().sum();
-        (bytes, suspects(state, registry, &crowding, *now, None).count())
+        (bytes, suspects(crate::repair::View { state, registry, now: *now }, &crowding, None).count())
     };
     assert_eq!(found(&cluster), (4_000, 20));
     cluster.report_free(1, 0);
