@@ -8,7 +8,7 @@
 //! - After a restart, it grants no vote for one election timeout, because it may have replied to a leader
 //!   just before. A new replica that has never replied need not wait.
 
-use mooseng_core::id::{GroupId, ReplicaId};
+use mooseng_core::id::GroupId;
 use mooseng_core::random;
 use mooseng_core::time::Instant;
 use std::time::Duration;
@@ -29,11 +29,6 @@ pub fn timeout_ticks(
     let choices = max - min + 1;
     let start = random::mix(seed ^ random::mix(group.0 ^ random::mix(term))) as usize % choices;
     min + (start + rank * choices / voters.max(1)) % choices
-}
-
-/// A replica's position among the voters. A non-voter ranks last.
-pub fn rank(voters: &[ReplicaId], replica: ReplicaId) -> usize {
-    voters.iter().position(|voter| *voter == replica).unwrap_or(voters.len())
 }
 
 /// Tracks the periods in which a voter has promised not to vote.

@@ -453,7 +453,9 @@ impl Replica {
 
     fn set_members(&mut self, members: Members) {
         let voters = members.all_voters();
-        self.voter_rank = (election::rank(&voters, self.own), voters.len());
+        // A non-voter ranks last.
+        let rank = voters.iter().position(|voter| *voter == self.own).unwrap_or(voters.len());
+        self.voter_rank = (rank, voters.len());
         self.members = members;
     }
 }
