@@ -402,12 +402,15 @@ impl CacheTable {
             }
             _ => {}
         }
-        self.insert_parents(query, outcome, *index, &leased);
+        let children = leased_children(query, outcome, &leased);
+        for child in children.iter().filter(|child| child.kind() == IdKind::Directory) {
+            self.edit(*child, *index, |cached| cached.parent = Some(queried));
+        }
         if !granted.attrs.is_empty() {
             probe!("attributes come with a listing");
         }
         self.insert_attrs(outcome, granted, *index, &leased);
-        self.insert_directories(query, outcome, &leased);
+        children.into_iter().for_each(|child| self.set_directory(child, queried));
         granted.inodes.iter().for_each(|inode| self.offer_if_unused(*inode));
     }
 
@@ -429,22 +432,6 @@ impl CacheTable {
         let now = self.now;
         for attr in answered.into_iter().chain(&granted.attrs).filter(|attr| leased.contains(&attr.inode)) {
             self.edit(attr.inode, index, |cached| cached.insert_attr(attr, now));
-        }
-    }
-
-    /// Records the queried directory as the parent of the subdirectories in the reply.
-    fn insert_parents(&mut self, query: &Query, outcome: &Outcome, index: u64, leased: &BTreeSet<InodeId>) {
-        let found: Vec<InodeId> = match (query, outcome) {
-            (Query::Lookup { .. }, Ok(Answer::Attr(attr))) => vec![attr.inode],
-            (Query::ReadDir { .. }, Ok(Answer::Entries { entries, .. })) => {
-                entries.iter().map(|entry| entry.inode).collect()
-            }
-            _ => return,
-        };
-        for inode in
-            found.into_iter().filter(|inode| inode.kind() == IdKind::Directory && leased.contains(inode))
-        {
-            self.edit(inode, index, |cached| cached.parent = Some(query.inode()));
         }
     }
 
@@ -763,5 +750,16 @@ fn entry_after(op: &Op, created: Option<InodeId>) -> Option<(InodeId, &Name, Opt
         Some((parent, name, None))
     } else {
         created.map(|created| (parent, name, Some(created)))
+    }
+}
+
+/// The leased inodes that a reply has found in the queried directory.
+fn leased_children(query: &Query, outcome: &Outcome, leased: &BTreeSet<InodeId>) -> Vec<InodeId> {
+    match (query, outcome) {
+        (Query::Lookup { .. }, Ok(Answer::Attr(attr))) if leased.contains(&attr.inode) => vec![attr.inode],
+        (Query::ReadDir { .. }, Ok(Answer::Entries { entries, .. })) => {
+            entries.iter().map(|entry| entry.inode).filter(|inode| leased.contains(inode)).collect()
+        }
+        _ => Vec::new(),
     }
 }

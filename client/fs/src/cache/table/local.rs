@@ -12,9 +12,7 @@ use mooseng_core::delegation::{BatchAnswer, LocalAction, LocalChange};
 use mooseng_core::export::ExportRule;
 use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_core::namespace::rules::{Facts, Prediction, predict};
-use mooseng_core::namespace::{
-    Access, Acl, AclKind, Answer, Attr, Caller, Name, Op, Outcome, Query, XattrName,
-};
+use mooseng_core::namespace::{Access, Acl, AclKind, Answer, Attr, Caller, Name, Op, Query, XattrName};
 use mooseng_core::probe;
 use mooseng_core::time::{Instant, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
@@ -340,26 +338,6 @@ impl CacheTable {
             && let Some(slot) = self.slots.get_mut(&file)
         {
             slot.cached.named_in = Some(directory);
-        }
-    }
-
-    /// Records the queried directory as that of the leased files in the reply.
-    pub(super) fn insert_directories(
-        &mut self,
-        query: &Query,
-        outcome: &Outcome,
-        leased: &BTreeSet<InodeId>,
-    ) {
-        match (query, outcome) {
-            (Query::Lookup { parent, .. }, Ok(Answer::Attr(attr))) if leased.contains(&attr.inode) => {
-                self.set_directory(attr.inode, *parent);
-            }
-            (Query::ReadDir { directory, .. }, Ok(Answer::Entries { entries, .. })) => {
-                for entry in entries.iter().filter(|entry| leased.contains(&entry.inode)) {
-                    self.set_directory(entry.inode, *directory);
-                }
-            }
-            _ => {}
         }
     }
 
