@@ -59,12 +59,6 @@ pub struct Ticket {
     pub(super) answered: u64,
 }
 
-impl Ticket {
-    pub(super) fn after(self, answered: u64) -> Self {
-        Self { answered, ..self }
-    }
-}
-
 /// The effect of a poll reply on the cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum PollEffect {
@@ -78,9 +72,9 @@ pub(super) enum PollEffect {
 #[derive(Debug, Default)]
 pub(super) struct HeldLeases {
     /// Epoch of the held leases; 0 if there are none.
-    epoch: u64,
-    acknowledged: u64,
-    until: Instant,
+    pub(super) epoch: u64,
+    pub(super) acknowledged: u64,
+    pub(super) until: Instant,
     /// Logical clock. Advances with each invalidation that may race with a reply.
     tick: u64,
     /// Number of requests in flight, by the tick at which they were sent.
@@ -94,18 +88,6 @@ pub(super) struct HeldLeases {
 }
 
 impl HeldLeases {
-    pub(super) fn epoch(&self) -> u64 {
-        self.epoch
-    }
-
-    pub(super) fn acknowledged(&self) -> u64 {
-        self.acknowledged
-    }
-
-    pub(super) fn until(&self) -> Instant {
-        self.until
-    }
-
     /// Time until the leases expire.
     pub(super) fn time_left(&self, now: Instant) -> Duration {
         plant!("cache-outlives-its-leases", self.until.since(now), Duration::from_secs(60))
@@ -125,9 +107,9 @@ impl HeldLeases {
         plant!("change-outlives-its-session", self.changing.clear(), ());
     }
 
-    pub(super) fn begin_request(&mut self) -> Ticket {
+    pub(super) fn begin_request(&mut self, answered: u64) -> Ticket {
         *self.in_flight.entry(self.tick).or_default() += 1;
-        Ticket { tick: self.tick, answered: 0 }
+        Ticket { tick: self.tick, answered }
     }
 
     /// Ends a request that completed or was cancelled.
@@ -157,12 +139,12 @@ impl HeldLeases {
     }
 
     /// Begins a local change that may affect `inodes`.
-    pub(super) fn begin(&mut self, inodes: &[InodeId]) -> Ticket {
+    pub(super) fn begin(&mut self, inodes: &[InodeId], answered: u64) -> Ticket {
         for inode in inodes {
             self.invalidate(*inode);
             *self.changing.entry(*inode).or_default() += 1;
         }
-        self.begin_request()
+        self.begin_request(answered)
     }
 
     /// Ends a local change.

@@ -272,11 +272,11 @@ impl CacheTable {
     /// Changes when leases expire or are given up, so other clients may have changed the inodes. `None`
     /// without leases.
     pub fn lease_generation(&self, now: Instant) -> Option<u64> {
-        if self.leases.epoch() == 0 || self.leases.time_left(now).is_zero() {
+        if self.leases.epoch == 0 || self.leases.time_left(now).is_zero() {
             return None;
         }
         let claims_expired = self.claims.as_ref().is_some_and(|claims| now >= claims.until);
-        Some(if claims_expired { self.leases.epoch() } else { self.lease_generation })
+        Some(if claims_expired { self.leases.epoch } else { self.lease_generation })
     }
 
     /// `index`: the log index of the reply.
@@ -346,7 +346,7 @@ impl CacheTable {
     // Queries sent to the service.
 
     pub fn begin_query(&mut self) -> Ticket {
-        self.leases.begin_request().after(self.queue.answered)
+        self.leases.begin_request(self.queue.answered)
     }
 
     /// Ends a query without caching its reply.
@@ -450,8 +450,8 @@ impl CacheTable {
         touched.extend(children);
         touched.sort_unstable();
         touched.dedup();
-        let ticket = self.leases.begin(&touched).after(self.queue.answered);
-        PendingChange { ticket, epoch: self.leases.epoch(), given_up: self.given_up, touched, moved }
+        let ticket = self.leases.begin(&touched, self.queue.answered);
+        PendingChange { ticket, epoch: self.leases.epoch, given_up: self.given_up, touched, moved }
     }
 
     /// The inode that a name last resolved to.
@@ -550,8 +550,8 @@ impl CacheTable {
         self.now = now;
         let until = plant!(
             "claimed-delegation-gets-new-lease-time",
-            self.claims.as_ref().map_or(self.leases.until(), |claims| claims.until),
-            self.leases.until()
+            self.claims.as_ref().map_or(self.leases.until, |claims| claims.until),
+            self.leases.until
         );
         match self.leases.on_poll(sent_at, epoch, reply) {
             PollEffect::Nothing => Invalidation::Inodes(Vec::new()),
@@ -597,7 +597,7 @@ impl CacheTable {
         let recalled = std::mem::take(&mut self.recalled);
         self.clear();
         if now >= until || inodes.len() > CLAIMS_MAX {
-            self.lease_generation = self.leases.epoch();
+            self.lease_generation = self.leases.epoch;
             return Invalidation::Everything;
         }
         let leased = delegated.keys().copied().collect();
@@ -615,7 +615,7 @@ impl CacheTable {
             return Vec::new();
         }
         probe!("claimed leases refused");
-        self.lease_generation = self.leases.epoch();
+        self.lease_generation = self.leases.epoch;
         let claimed: Vec<InodeId> = claims.inodes.into_keys().collect();
         // The next leader must not assume that these files are unchanged.
         for inode in &claimed {
@@ -636,14 +636,14 @@ impl CacheTable {
 
     /// See [`mooseng_core::lease::Poll::flushing`].
     pub fn on_pages_dropped(&mut self, epoch: u64, inode: InodeId) {
-        if epoch == self.leases.epoch() && inode.volume().is_some() {
+        if epoch == self.leases.epoch && inode.volume().is_some() {
             self.flushing.insert(inode);
         }
     }
 
     /// Marks one recall of `epoch` as handled: all data written to the file are stored.
     pub fn returned(&mut self, epoch: u64, inode: InodeId) {
-        if epoch == self.leases.epoch() {
+        if epoch == self.leases.epoch {
             self.returned.insert(inode);
             self.recalled.remove(&inode);
         }
@@ -652,7 +652,7 @@ impl CacheTable {
     /// Have leases expired since the last call? If so, other clients may now change data that the kernel
     /// caches.
     pub fn take_expiry(&mut self, now: Instant) -> bool {
-        let expired = self.leases.epoch() != 0 && self.leases.time_left(now).is_zero();
+        let expired = self.leases.epoch != 0 && self.leases.time_left(now).is_zero();
         let before = std::mem::replace(&mut self.expired, expired);
         let claims = self.claims.as_mut().filter(|claims| now >= claims.until);
         claims.is_some_and(|claims| !std::mem::replace(&mut claims.expired, true)) || expired && !before
@@ -661,7 +661,7 @@ impl CacheTable {
     /// The earliest lease expiry. Claimed leases keep their old expiry until they are granted.
     pub fn until(&self) -> Instant {
         let claims = self.claims.iter().filter(|claims| !claims.expired);
-        claims.map(|claims| claims.until).fold(self.leases.until(), Instant::min)
+        claims.map(|claims| claims.until).fold(self.leases.until, Instant::min)
     }
 
     /// Records that the leader of `term` does not know this client's open files.

@@ -45,7 +45,7 @@ impl CacheTable {
     /// The leases that the next poll offers back. The reply to a change in flight may still fill an entry.
     pub fn offer_unused(&mut self) -> Vec<InodeId> {
         // The leader answers claims, and a request for an epoch, without reading the rest of the poll.
-        if self.claims.is_some() || self.leases.epoch() == 0 {
+        if self.claims.is_some() || self.leases.epoch == 0 {
             return Vec::new();
         }
         self.unused.offer(|inode| !self.leases.is_changing(inode))

@@ -240,7 +240,7 @@ impl CacheTable {
         let is_open =
             |directory: &InodeId| (call.is_owned)(*directory) && !mount.has(Exclusion::Covered(*directory));
         if links_elsewhere
-            || now >= self.leases.until()
+            || now >= self.leases.until
             || self.queue.session.is_some_and(|session| session != call.session)
             || !directories.iter().all(is_open)
         {

@@ -19,8 +19,8 @@ impl CacheTable {
         let overdue = self.recalled.iter().filter(|(_, recall)| now >= self.return_at(recall));
         let overdue = overdue.map(|(inode, _)| inode);
         Poll {
-            epoch: self.leases.epoch(),
-            acknowledged: self.leases.acknowledged(),
+            epoch: self.leases.epoch,
+            acknowledged: self.leases.acknowledged,
             given_up: self.given_up,
             received: self.received,
             returned: self.returned.iter().chain(overdue).copied().collect(),
