@@ -14,6 +14,7 @@ pub mod holds;
 pub mod mount;
 mod session;
 mod slots;
+mod waiters;
 mod window;
 pub mod write_behind;
 

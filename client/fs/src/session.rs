@@ -186,7 +186,7 @@ impl SessionInner {
         let granted_until = self.granted_until;
         self.lost.get_or_insert(SessionLoss { at, granted_until });
         // Wake long polls and lock waits.
-        self.links.values_mut().for_each(|link| link.rerouted.clear());
+        self.links.values_mut().for_each(|link| link.rerouted.wake());
     }
 }
 

@@ -3,10 +3,11 @@
 //! The files of a group or volume without a quorum release nothing. So the others may exceed the budget by a quarter. Each
 //! takes at most half of what is left of that, and always gets one permit.
 
+use crate::waiters::Waiters;
 use futures::channel::oneshot;
 use mooseng_core::sync::Mutex;
 use mooseng_net::convert::FailureDomain;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 #[derive(Debug)]
@@ -19,7 +20,7 @@ pub(super) struct MemoryBudget {
 struct BudgetState {
     used: usize,
     used_by: BTreeMap<FailureDomain, usize>,
-    waiting: VecDeque<oneshot::Sender<()>>,
+    waiting: Waiters,
 }
 
 impl BudgetState {
@@ -70,19 +71,13 @@ impl MemoryBudget {
 
     /// Resolves when memory is released.
     pub(super) fn released(&self) -> oneshot::Receiver<()> {
-        let (wake, receiver) = oneshot::channel();
-        let mut inner = self.inner.lock();
-        inner.waiting.retain(|waiting| !waiting.is_canceled());
-        inner.waiting.push_back(wake);
-        receiver
+        self.inner.lock().waiting.add()
     }
 
     /// Wakes all tasks that wait in [`Self::released`].
     pub(super) fn wake(&self) {
-        let waiting = std::mem::take(&mut self.inner.lock().waiting);
-        for wake in waiting {
-            let _ = wake.send(());
-        }
+        let mut waiting = std::mem::take(&mut self.inner.lock().waiting);
+        waiting.wake();
     }
 }
 

@@ -236,7 +236,7 @@ impl SharedFile {
                 if let Some(found) = f(state) {
                     return found;
                 }
-                state.wait()
+                state.waiting.add()
             };
             // An error means that the sender was dropped. Check again either way.
             let _ = receiver.await;

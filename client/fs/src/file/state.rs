@@ -18,6 +18,7 @@ use super::losses::Losses;
 use super::map::MapCache;
 use super::service::{Delegation, Size};
 use super::shared::{WriteKind, WritePiece};
+use crate::waiters::Waiters;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::extent::{COMMIT_BYTES_MAX, COMMIT_EXTENTS_MAX, COMMIT_SLICES_MAX};
@@ -166,7 +167,7 @@ pub(super) struct FileState {
     discarded_from: Option<u64>,
     /// Why write-back waits for free space, while it does.
     no_space: Option<FileError>,
-    waiting: Vec<oneshot::Sender<()>>,
+    pub(super) waiting: Waiters,
 }
 
 impl FileState {
@@ -678,7 +679,7 @@ impl FileState {
         self.no_space = None;
         // The map may have changed, whatever the outcome.
         self.invalidate_maps();
-        self.wake();
+        self.waiting.wake();
     }
 
     fn record_failure(&mut self, number: u64, error: FileError) {
@@ -734,25 +735,11 @@ impl FileState {
             }
         }
         self.no_space = Some(error);
-        self.wake();
+        self.waiting.wake();
     }
 
     pub(super) fn has_space(&self) -> Result<(), FileError> {
         self.no_space.clone().map_or(Ok(()), Err)
-    }
-
-    /// Wakes all tasks that wait for a state change.
-    pub(super) fn wake(&mut self) {
-        for waiting in self.waiting.drain(..) {
-            let _ = waiting.send(());
-        }
-    }
-
-    pub(super) fn wait(&mut self) -> oneshot::Receiver<()> {
-        let (wake, receiver) = oneshot::channel();
-        self.waiting.retain(|waiting| !waiting.is_canceled());
-        self.waiting.push(wake);
-        receiver
     }
 }
 

@@ -3,6 +3,7 @@
 use super::holding::AttachReason;
 use super::{SessionInner, SessionShared, caching, keep_alive, malformed};
 use crate::error::ClientError;
+use crate::waiters::Waiters;
 use futures::channel::{mpsc, oneshot};
 use futures::future::join_all;
 use mooseng_core::env::Address;
@@ -34,7 +35,7 @@ pub(super) enum Target {
 pub(super) struct GroupLink {
     pub(super) route: Route,
     /// Waiters to wake when the route switches to another server.
-    pub(super) rerouted: Vec<oneshot::Sender<()>>,
+    pub(super) rerouted: Waiters,
     pub(super) budget: RetryBudget,
     /// The leader needs the list of open files.
     pub(super) attach_wanted: Option<AttachReason>,
@@ -55,7 +56,7 @@ impl GroupLink {
         let budget = RetryBudget::new(retries);
         Self {
             route,
-            rerouted: Vec::new(),
+            rerouted: Waiters::default(),
             budget,
             attach_wanted: None,
             syncing_holds: false,
@@ -232,7 +233,7 @@ impl SessionShared {
             }
             let wait = missed(link, rng);
             if *link.route.current() != before {
-                link.rerouted.clear();
+                link.rerouted.wake();
             }
             wait
         })
@@ -240,12 +241,7 @@ impl SessionShared {
 
     /// Resolves when the group's route switches to another server or the session is lost.
     pub(super) fn rerouted(&self, group: GroupId) -> oneshot::Receiver<()> {
-        let (sender, receiver) = oneshot::channel();
-        self.with_link(group, |link, _| {
-            link.rerouted.retain(|waiting| !waiting.is_canceled());
-            link.rerouted.push(sender);
-        });
-        receiver
+        self.with_link(group, |link, _| link.rerouted.add())
     }
 }
 

@@ -2,8 +2,8 @@
 
 use super::SessionShared;
 use crate::error::ClientError;
+use crate::waiters::Waiters;
 use crate::window::Window;
-use futures::channel::oneshot;
 use mooseng_core::env::timeout;
 use mooseng_core::id::GroupId;
 use mooseng_core::plant;
@@ -13,13 +13,14 @@ use mooseng_net::convert::FailureDomain;
 pub(super) struct DomainNumbers {
     window: Window,
     /// Changes waiting for a sequence number, in order.
-    waiting: Vec<oneshot::Sender<()>>,
+    waiting: Waiters,
 }
 
 impl SessionShared {
     fn with_numbers<R>(&self, domain: FailureDomain, work: impl FnOnce(&mut DomainNumbers) -> R) -> R {
         let domain = plant!("groups-share-one-window", domain, FailureDomain::Group(GroupId::ROOT));
-        let new = || DomainNumbers { window: Window::new(domain, self.config.window), waiting: Vec::new() };
+        let new =
+            || DomainNumbers { window: Window::new(domain, self.config.window), waiting: Waiters::default() };
         work(self.lock().numbers.entry(domain).or_insert_with(new))
     }
 
@@ -37,12 +38,7 @@ impl SessionShared {
             let leaves_reserve =
                 !is_batch && self.has_sender(group) && plant!("batch-waits-for-held-changes", true, false);
             let taken = self.with_numbers(domain, |numbers| {
-                numbers.window.take(group, leaves_reserve).ok_or_else(|| {
-                    let (wake, woken) = oneshot::channel();
-                    numbers.waiting.retain(|waiting| !waiting.is_canceled());
-                    numbers.waiting.push(wake);
-                    woken
-                })
+                numbers.window.take(group, leaves_reserve).ok_or_else(|| numbers.waiting.add())
             });
             let woken = match taken {
                 Ok(sequence) => return Ok(sequence),
@@ -57,13 +53,11 @@ impl SessionShared {
     }
 
     pub(super) fn release_number(&self, domain: FailureDomain, sequence: u64) {
-        let woken = self.with_numbers(domain, |numbers| {
+        let mut woken = self.with_numbers(domain, |numbers| {
             numbers.window.done(sequence);
             std::mem::take(&mut numbers.waiting)
         });
-        for wake in woken {
-            let _ = wake.send(());
-        }
+        woken.wake();
     }
 
     pub(super) fn low_water(&self, domain: FailureDomain) -> u64 {

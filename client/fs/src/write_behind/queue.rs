@@ -14,6 +14,7 @@ pub(crate) use batches::{Chores, Flight, Next};
 use super::demand::Demand;
 use super::dirty::DirtyTable;
 use super::{Obstacle, Opens, WriteBehindStats};
+use crate::waiters::Waiters;
 use futures::channel::oneshot;
 use mooseng_core::delegation::{
     BatchLimits, Budget, Cost, Credit, DELEGATIONS_MAX, IdRange, LateTerms, LocalAction, LocalChange,
@@ -72,7 +73,7 @@ pub(crate) struct Queue {
     pub(crate) dirty: DirtyTable,
     pub(crate) demand: Demand,
     /// The directories to ask for. Dropping a sender wakes a change that waits for the answer.
-    wanted: BTreeMap<InodeId, Vec<oneshot::Sender<()>>>,
+    wanted: BTreeMap<InodeId, Waiters>,
     spares: spares::SpareDemand,
     /// The last batch had changes, so the next one serves the volume of a wanted directory.
     prefers_wanted: bool,
@@ -364,10 +365,7 @@ impl Queue {
 
     /// Asks for a directory. The receiver is cancelled when the leader has answered.
     pub(crate) fn ask(&mut self, directory: InodeId) -> oneshot::Receiver<()> {
-        let (sender, answered) = oneshot::channel();
-        let waiting = self.wanted.entry(directory).or_default();
-        waiting.retain(|sender| !sender.is_canceled());
-        waiting.push(sender);
+        let answered = self.wanted.entry(directory).or_default().add();
         self.wake_sender();
         answered
     }
