@@ -249,7 +249,9 @@ impl Session {
         let predecessor = predecessor.map_or(0, |lost| lost.id().0);
         let request = &wire::OpenSessionRequest { nonce: nonce.into(), caches, client, predecessor };
         let TimedReply { reply, at, .. } = shared
-            .call(|client, deadline| async move { client.open_session(request, deadline).await })
+            .call_at(Target::Group(GroupId::ROOT), |client, deadline, _| async move {
+                client.open_session(request, deadline).await
+            })
             .await?;
         if reply.restored {
             return Err(shared.on_restored());
@@ -356,7 +358,7 @@ impl Session {
         &self,
         request: ChunkServersRequest,
     ) -> Result<ChunkServersReply, ClientError> {
-        let call = self.shared.call(|client, deadline| async move {
+        let call = self.shared.call_at(Target::Group(GroupId::ROOT), |client, deadline, _| async move {
             let cluster = ClusterClient::new(client.channel().clone());
             cluster.chunk_servers(&request, deadline).await
         });
@@ -396,32 +398,16 @@ impl SessionShared {
         self.env.clock().now() + self.config.operation_timeout
     }
 
-    /// Like [`Self::call_at`], for the root group.
-    async fn call<T, F>(
-        &self,
-        mut call: impl FnMut(MetadataClient, Instant) -> F,
-    ) -> Result<TimedReply<T>, ClientError>
-    where
-        F: Future<Output = Result<T, CallError>> + Send,
-    {
-        self.call_at(Target::Group(GroupId::ROOT), |client, deadline, _| call(client, deadline)).await
-    }
-
     /// Tries one server after another until one replies or the deadline passes. The call must be idempotent.
     async fn call_at<T, F>(
         &self,
         target: Target,
-        mut call: impl FnMut(MetadataClient, Instant, Ownership) -> F,
+        call: impl FnMut(MetadataClient, Instant, Ownership) -> F,
     ) -> Result<TimedReply<T>, ClientError>
     where
         F: Future<Output = Result<T, CallError>> + Send,
     {
-        let mut retry = RetryState::new(self, target, self.end());
-        loop {
-            if let Some(result) = retry.attempt(&mut call).await? {
-                return Ok(result);
-            }
-        }
+        RetryState::new(self, target, self.end()).run(call).await
     }
 
     /// Marks the session as lost and clears its cache.

@@ -40,7 +40,6 @@ impl SessionShared {
         };
         let mut retry = RetryState::new(self, Target::Group(group), self.end());
         retry.outlives_session = group != GroupId::ROOT;
-        while retry.attempt(call).await?.is_none() {}
-        Ok(())
+        retry.run(call).await.map(drop)
     }
 }

@@ -72,18 +72,21 @@ impl<'a> RetryState<'a> {
         }
     }
 
-    /// Makes one attempt. On a retryable failure, backs off and returns `None`.
-    pub(super) async fn attempt<T, F>(
+    /// Makes attempts, and backs off between them, until one has a reply or fails for good.
+    pub(super) async fn run<T, F>(
         &mut self,
-        call: impl FnOnce(MetadataClient, Instant, Ownership) -> F,
-    ) -> Result<Option<TimedReply<T>>, ClientError>
+        mut call: impl FnMut(MetadataClient, Instant, Ownership) -> F,
+    ) -> Result<TimedReply<T>, ClientError>
     where
         F: Future<Output = Result<T, CallError>> + Send,
     {
-        self.follow_owner();
-        let reply = self.send(call).await?;
-        self.back_off().await;
-        Ok(reply)
+        loop {
+            self.follow_owner();
+            if let Some(reply) = self.send(&mut call).await? {
+                return Ok(reply);
+            }
+            self.back_off().await;
+        }
     }
 
     /// Directs the next attempts to the target's current owner.

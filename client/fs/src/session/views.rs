@@ -158,7 +158,7 @@ impl Session {
                 after,
                 top: top.raw(),
             };
-            let call = self.shared.call(|client, deadline| async move {
+            let call = self.shared.call_at(Target::Group(GroupId::ROOT), |client, deadline, _| async move {
                 ViewsClient::new(client.channel().clone()).snapshots_of(request, deadline + ASCENT_MAX).await
             });
             let reply = call.await?.reply;

@@ -5,7 +5,7 @@ use super::{Session, malformed};
 use crate::error::ClientError;
 use mooseng_core::codec::Field;
 use mooseng_core::env::Body;
-use mooseng_core::id::{InodeId, VolumeId};
+use mooseng_core::id::{GroupId, InodeId, VolumeId};
 use mooseng_core::namespace::{Name, Op, Outcome};
 use mooseng_net::convert::put_group;
 use mooseng_net::proto::regions::{BodyOnly, VolumeTarget, VolumesClient};
@@ -45,7 +45,7 @@ impl Session {
     /// Calls the root group's leader. The reply is `Current` or `Failed`.
     pub async fn federate(&self, request: &FederationRequest) -> Result<FederationReply, ClientError> {
         let body = request.to_bytes();
-        let call = self.shared.call(|client, deadline| {
+        let call = self.shared.call_at(Target::Group(GroupId::ROOT), |client, deadline, _| {
             let client = VolumesClient::new(client.channel().clone());
             let body = Body::Bytes(body.clone());
             async move { client.federate(&BodyOnly {}, body, deadline).await }
