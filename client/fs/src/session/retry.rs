@@ -10,7 +10,7 @@ use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::metadata::MetadataClient;
 use mooseng_net::rpc::route::Miss;
-use mooseng_net::rpc::{CallError, Code, REMOVED, Status};
+use mooseng_net::rpc::{CallError, Code, REMOVED};
 use std::time::Duration;
 
 /// Min time per attempt when the remaining time is split among the servers.
@@ -237,36 +237,33 @@ pub(super) enum Attempt<T> {
 impl SessionShared {
     /// Classifies a result, and learns from it if it says where a slot is.
     pub(super) fn classify<T>(&self, result: Result<T, CallError>) -> Attempt<T> {
-        let Err(CallError::Status(Status { code: Code::WrongGroup, owner: Some(hint), .. })) = &result else {
-            return classify(result);
+        let error = match result {
+            Ok(reply) => return Attempt::Answered(reply),
+            Err(error) => error,
         };
-        self.learn(|map| map.follow((**hint).clone()))
-            .map_or_else(Attempt::Fatal, |()| Attempt::Redirected { epoch: hint.epoch })
-    }
-}
-
-fn classify<T>(result: Result<T, CallError>) -> Attempt<T> {
-    let error = match result {
-        Ok(reply) => return Attempt::Answered(reply),
-        Err(error) => error,
-    };
-    let why = error.to_string();
-    if let CallError::Status(status) = &error {
-        match status.code {
-            Code::UnknownSession => return Attempt::Fatal(ClientError::SessionLost),
-            // A leader never returns this while an earlier attempt may still be applied.
-            Code::StoreFirst => return Attempt::Fatal(ClientError::StoreFirst),
-            Code::NoSpace => return Attempt::NoSpace(why),
-            Code::Denied => return Attempt::Fatal(ClientError::Denied { what: status.message.clone() }),
-            Code::Unimplemented => return Attempt::Fatal(ClientError::Unsupported { what: why }),
-            _ => {}
+        let why = error.to_string();
+        if let CallError::Status(status) = &error {
+            match status.code {
+                Code::WrongGroup if let Some(hint) = &status.owner => {
+                    let learned = self.learn(|map| map.follow((**hint).clone()));
+                    return learned
+                        .map_or_else(Attempt::Fatal, |()| Attempt::Redirected { epoch: hint.epoch });
+                }
+                Code::UnknownSession => return Attempt::Fatal(ClientError::SessionLost),
+                // A leader never returns this while an earlier attempt may still be applied.
+                Code::StoreFirst => return Attempt::Fatal(ClientError::StoreFirst),
+                Code::NoSpace => return Attempt::NoSpace(why),
+                Code::Denied => return Attempt::Fatal(ClientError::Denied { what: status.message.clone() }),
+                Code::Unimplemented => return Attempt::Fatal(ClientError::Unsupported { what: why }),
+                _ => {}
+            }
         }
+        if error.is_removed() && !error.maybe_executed() {
+            return Attempt::Fatal(ClientError::Denied { what: REMOVED.to_owned() });
+        }
+        let maybe_executed = error.maybe_executed();
+        let Some(miss) = Miss::of(&error) else { return Attempt::Fatal(ClientError::Refused { what: why }) };
+        let miss = if error.is_stale_connection() { Miss::StaleConnection } else { miss };
+        Attempt::Missed { miss, why, maybe_executed }
     }
-    if error.is_removed() && !error.maybe_executed() {
-        return Attempt::Fatal(ClientError::Denied { what: REMOVED.to_owned() });
-    }
-    let maybe_executed = error.maybe_executed();
-    let Some(miss) = Miss::of(&error) else { return Attempt::Fatal(ClientError::Refused { what: why }) };
-    let miss = if error.is_stale_connection() { Miss::StaleConnection } else { miss };
-    Attempt::Missed { miss, why, maybe_executed }
 }
