@@ -327,18 +327,6 @@ impl Session {
         self.begin(op).await?.execute_as(caller, op).await
     }
 
-    /// Allocates a change's sequence number, waiting while the window of its group is full. The wait counts toward
-    /// the change's timeout.
-    pub async fn begin(&self, op: &Op) -> Result<NumberedChange, ClientError> {
-        let end = self.shared.end();
-        let group = self.shared.slots.owner(op.slot());
-        let volume = op.shared_volume();
-        let is_batch = matches!(op, Op::Batch(_));
-        let sequence =
-            self.shared.take_number(FailureDomain::new(group, volume), group, is_batch, end).await?;
-        Ok(NumberedChange::new(self.shared.clone(), group, volume, sequence, end))
-    }
-
     /// The chunk servers, as the leader sees them. Also updates the list of metadata servers.
     pub async fn chunk_servers(&self) -> Result<ChunkServersReply, ClientError> {
         self.ask_chunk_servers(ChunkServersRequest::default()).await

@@ -3,7 +3,7 @@
 use super::holding::PendingCreate;
 use super::link::Target;
 use super::retry::RetryState;
-use super::{Answered, Hold, SessionShared, TimedReply, WITHOUT_LIMIT, answered, caching};
+use super::{Answered, Hold, Session, SessionShared, TimedReply, WITHOUT_LIMIT, answered, caching};
 use crate::cache::Granted;
 use crate::error::ClientError;
 use mooseng_core::delegation::LateTerms;
@@ -61,17 +61,19 @@ pub struct NumberedChange {
     end: Instant,
 }
 
-impl NumberedChange {
-    pub(super) fn new(
-        shared: Arc<SessionShared>,
-        group: GroupId,
-        volume: Option<VolumeId>,
-        sequence: u64,
-        end: Instant,
-    ) -> Self {
-        Self {
+impl Session {
+    /// Allocates a change's sequence number, waiting while the window of its group is full. The wait counts toward
+    /// the change's timeout.
+    pub async fn begin(&self, op: &Op) -> Result<NumberedChange, ClientError> {
+        let shared = &self.shared;
+        let end = shared.end();
+        let group = shared.slots.owner(op.slot());
+        let volume = op.shared_volume();
+        let is_batch = matches!(op, Op::Batch(_));
+        let sequence = shared.take_number(FailureDomain::new(group, volume), group, is_batch, end).await?;
+        Ok(NumberedChange {
             lock_epoch: shared.lock_epoch(volume),
-            shared,
+            shared: shared.clone(),
             sequence,
             slot: Slot::default(),
             group,
@@ -86,9 +88,11 @@ impl NumberedChange {
             is_unsafe: false,
             batch_leases: Granted::default(),
             end,
-        }
+        })
     }
+}
 
+impl NumberedChange {
     /// Returns the sequence number and pins it, even if the change is refused and retried. If the slot moves,
     /// `on_move` gets the number in the new group.
     pub fn keep_sequence(&mut self, on_move: impl Fn(u64) + Send + Sync + 'static) -> u64 {
