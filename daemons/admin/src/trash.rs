@@ -87,7 +87,7 @@ async fn visit(session: &Session, task: TrashTask, directory: InodeId) -> Result
         // The listing makes a mount commit the removals in its queue.
         TrashTask::Purge => {
             list(session, directory, &mut visit).await?;
-            match session.purge_trash(directory).await? {
+            match session.purge_trash(directory, None).await? {
                 Ok(names) => visit.purged_names = names,
                 Err(refusal) => visit.refusal = Some(refusal),
             }

@@ -33,11 +33,6 @@ fn has_name(entry: &DirEntry, name: &Name) -> bool {
 }
 
 impl Session {
-    /// Purges the trash of a live directory, with all that is in its removed directories. Returns the number of names.
-    pub async fn purge_trash(&self, top: InodeId) -> Result<Result<u64, Refusal>, ClientError> {
-        self.purge_below(top, None).await
-    }
-
     /// Purges all trash of the cluster, also the files whose names an early purge has taken.
     pub async fn purge_all_trash(&self) -> Result<Result<(), Refusal>, ClientError> {
         let map = self.slot_map();
@@ -53,15 +48,6 @@ impl Session {
             }
         }
         Ok(Ok(()))
-    }
-
-    /// Purges all that a directory has lost under one name, or one `NAME@TIME`.
-    pub async fn purge_name(
-        &self,
-        directory: InodeId,
-        name: &Name,
-    ) -> Result<Result<u64, Refusal>, ClientError> {
-        self.purge_below(directory, Some(name)).await
     }
 
     /// The directories that a path leads to, now or through any removed directories of its names.
@@ -99,7 +85,9 @@ impl Session {
         Ok(Ok(directories))
     }
 
-    async fn purge_below(
+    /// Purges the trash of a live directory, with all that is in its removed directories. Returns the number of names.
+    /// With `only`, it purges only what the directory has lost under that name, or under one `NAME@TIME`.
+    pub async fn purge_trash(
         &self,
         top: InodeId,
         only: Option<&Name>,

@@ -149,8 +149,8 @@ async fn purge_name(namespace: &Namespace, path: &NsPath) -> Result<u64> {
     let mut names = 0;
     let directories = namespace.session.directories_at(top, above).await?;
     for directory in directories.map_err(|refusal| refused(path, refusal))? {
-        names +=
-            namespace.session.purge_name(directory, name).await?.map_err(|refusal| refused(path, refusal))?;
+        let purged = namespace.session.purge_trash(directory, Some(name)).await?;
+        names += purged.map_err(|refusal| refused(path, refusal))?;
     }
     Ok(names)
 }

@@ -242,7 +242,7 @@ impl<'a> Round<'a> {
         let mut config = self.client.scene.mount_config(&self.client.env).session;
         config.cache = None;
         let session = Session::open(&self.client.env, config).boxed().await.map_err(FsError::from)?;
-        let purged = session.purge_trash(self.place).boxed().await;
+        let purged = session.purge_trash(self.place, None).boxed().await;
         let _ = session.close().await;
         purged.map_err(FsError::from)?.map_err(FsError::from)?;
         let left = Node::read(self.place, &|query| self.client.ask(View::Trash, query)).await?.entries;
