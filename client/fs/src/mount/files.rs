@@ -3,7 +3,7 @@
 use super::locks::Lockers;
 use super::sharing::LeaseRequest;
 use super::sync_pattern::SyncPattern;
-use super::{FsError, HandleId, Mount, attr};
+use super::{FsError, HandleId, Mount, attr, unexpected_reply};
 use crate::Hold;
 use crate::file::{FileError, FileService, OpenFile, WriteMode};
 use crate::write_behind::Opens;
@@ -119,6 +119,7 @@ impl Mount {
         Ok(OpenResult { handle, keep_cache, has_other_writer })
     }
 
+    /// Opens an inode. It exists as long as both the hold and the session do.
     pub(super) async fn hold(
         &self,
         caller: &Caller,
@@ -126,33 +127,15 @@ impl Mount {
         (access, writes): (Access, bool),
     ) -> Result<(Attr, Hold), FsError> {
         let on_attr = |attr: &Attr| self.open_files.update(attr);
-        let (answer, hold) = self.sessions.hold(caller, inode, (access, writes), on_attr).await?;
+        if writes && let Some((attr, hold)) = self.sessions.open_locally(caller, inode, access).await? {
+            on_attr(&attr);
+            return Ok((attr, hold));
+        }
+        let (answered, hold) = self.sessions.open_inode(caller, inode, (access, writes), on_attr).await?;
+        let answer = answered.outcome?;
+        let hold = hold.ok_or_else(|| unexpected_reply(&answer))?;
         // Open files must get the service's attributes, never the locally adjusted ones.
         Ok((attr(answer)?, hold))
-    }
-
-    /// Creates and opens a file, usually in one request. `None`: it was removed before it could be opened.
-    async fn create_open(
-        &self,
-        caller: &Caller,
-        op: &Op,
-        opens: Opens,
-        writes: bool,
-    ) -> Result<Option<(Attr, Hold)>, FsError> {
-        let (outcome, hold) = self.sessions.mutate(caller, op, &[], opens).await?;
-        let created = attr(outcome?)?;
-        if let Some(hold) = hold {
-            return Ok(Some((created, hold)));
-        }
-        // The creator gets the requested access regardless of the file's permissions.
-        // Root passes every check but that of the flags, unless it is squashed.
-        let is_root = !self.sessions.is_squashed();
-        let access = if writes && is_root { Access::WRITE } else { Access::default() };
-        match self.hold(&Caller::ROOT, created.inode, (access, writes)).await {
-            Ok(held) => Ok(Some(held)),
-            Err(FsError::Refused(Refusal::Stale)) => Ok(None),
-            Err(error) => Err(error),
-        }
     }
 
     /// `last_request` must be taken before the open is sent to the leader.
@@ -224,6 +207,7 @@ impl Mount {
         })
     }
 
+    /// Creates and opens a file, usually in one request. `None`: it was removed before it could be opened.
     async fn create_handle(
         &self,
         caller: &Caller,
@@ -232,8 +216,19 @@ impl Mount {
         mode: AccessMode,
     ) -> Result<Option<(Attr, HandleId)>, FsError> {
         let last_request = self.lease_request(op.inodes()[0].ok_or(Refusal::Invalid)?);
-        let Some((attr, hold)) = self.create_open(caller, op, opens, mode.write).await? else {
-            return Ok(None);
+        let (outcome, hold) = self.sessions.mutate(caller, op, &[], opens).await?;
+        let created = attr(outcome?)?;
+        let (attr, hold) = if let Some(hold) = hold {
+            (created, hold)
+        } else {
+            // The creator gets the requested access regardless of the file's permissions.
+            // Root passes every check but that of the flags, unless it is squashed.
+            let is_root = !self.sessions.is_squashed();
+            let access = if mode.write && is_root { Access::WRITE } else { Access::default() };
+            match self.hold(&Caller::ROOT, created.inode, (access, mode.write)).await {
+                Err(FsError::Refused(Refusal::Stale)) => return Ok(None),
+                held => held?,
+            }
         };
         self.sessions.pages().opened(attr.inode, attr.version);
         let handle = self.add_file(&attr, mode, hold, last_request)?;

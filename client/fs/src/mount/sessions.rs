@@ -8,10 +8,10 @@
 //! writing. After an eviction it does so even if the lock is still free, because its next holder is about to come.
 //! A volume can also take its own locks from a living session. That fences only the files in the volume.
 
+use super::FsError;
 use super::locks::OwnerTable;
 use super::pages::PageVersions;
 use super::quota_retries::{QuotaRetries, RETRY_PAUSE};
-use super::{FsError, unexpected_reply};
 use crate::cache::{Cache, Invalidation, LeaseGeneration};
 use crate::file::WeakOpenFileSet;
 use crate::holds::Holds;
@@ -425,26 +425,6 @@ impl MountSessions {
             return self.query(caller, query).await;
         }
         Ok(self.retry(|session| async move { session.list_as(caller, query).await }).await?.outcome?)
-    }
-
-    /// Opens an inode. It exists as long as both the hold and the session do.
-    pub(super) async fn hold(
-        &self,
-        caller: &Caller,
-        inode: InodeId,
-        mode: (Access, bool),
-        on_attr: impl Fn(&Attr) + Copy,
-    ) -> Result<(Answer, Hold), FsError> {
-        if let (access, true) = mode
-            && let Some((attr, hold)) = self.open_locally(caller, inode, access).await?
-        {
-            on_attr(&attr);
-            return Ok((Answer::Attr(attr), hold));
-        }
-        let (answer, hold) = self.open_inode(caller, inode, mode, on_attr).await?;
-        let answer = answer.outcome?;
-        let hold = hold.ok_or_else(|| unexpected_reply(&answer))?;
-        Ok((answer, hold))
     }
 
     /// Sends an open after the inode's queued changes. That registers a locally created file.
