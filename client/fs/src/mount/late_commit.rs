@@ -115,17 +115,9 @@ impl<'a> LateCommit<'a> {
         Ok(Some(()))
     }
 
-    async fn send(&mut self, request: &LateChange) -> Result<Outcome, ClientError> {
-        let outcome = self.repeat(request).await?;
-        if let Ok(answer) = &outcome {
-            self.replay.count_versions(request, answer);
-        }
-        Ok(outcome)
-    }
-
     /// Repeats a change until it has an outcome.
-    async fn repeat(&self, request: &LateChange) -> Result<Outcome, ClientError> {
-        loop {
+    async fn send(&mut self, request: &LateChange) -> Result<Outcome, ClientError> {
+        let outcome = loop {
             let outcome = match (&request.change.action, request.appended) {
                 (LocalAction::Op { op, .. }, _) => {
                     self.sessions.change_late(&request.change.caller, op, request.terms).await?
@@ -134,12 +126,16 @@ impl<'a> LateCommit<'a> {
                 (LocalAction::Append(_), None) => Some(Err(Refusal::Invalid)),
             };
             if let Some(outcome) = outcome {
-                return Ok(outcome);
+                break outcome;
             }
             if let Some(attr) = self.find_effect(request).await? {
-                return Ok(Ok(Answer::Attr(attr)));
+                break Ok(Answer::Attr(attr));
             }
+        };
+        if let Ok(answer) = &outcome {
+            self.replay.count_versions(request, answer);
         }
+        Ok(outcome)
     }
 
     /// Commits the bytes, unless the file has others there. `None` if the outcome is unknown.
