@@ -321,7 +321,7 @@ impl Mount {
     }
 }
 
-fn attr(answer: Answer) -> Result<Attr, FsError> {
+pub(crate) fn attr(answer: Answer) -> Result<Attr, FsError> {
     match answer {
         Answer::Attr(attr) => Ok(attr),
         other => Err(unexpected_reply(&other)),

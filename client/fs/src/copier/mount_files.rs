@@ -2,8 +2,8 @@
 
 use super::{Attribute, Entry, Files, Found, NewInode, Status};
 use crate::mount::{
-    AccessMode, FsError, HandleId, Mount, Reserve, RestoreSpace, Seek, ViewFile, WriteMode, seek_by_maps,
-    unexpected_reply,
+    AccessMode, FsError, HandleId, Mount, Reserve, RestoreSpace, Seek, ViewFile, WriteMode, attr,
+    seek_by_maps, unexpected_reply,
 };
 use bytes::Bytes;
 use futures::FutureExt;
@@ -76,10 +76,7 @@ impl<'a> MountFiles<'a> {
     }
 
     async fn query_found(&self, view: View, query: Query) -> Result<Found<MountNode>, FsError> {
-        match self.query(view, query).await? {
-            Answer::Attr(attr) => Ok(found(view, &attr)),
-            other => Err(unexpected_reply(&other)),
-        }
+        Ok(found(view, &attr(self.query(view, query).await?)?))
     }
 
     fn change(&self, op: Op) -> BoxFuture<'_, Result<(), FsError>> {

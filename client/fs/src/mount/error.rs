@@ -36,15 +36,11 @@ pub enum FsError {
 impl From<ClientError> for FsError {
     fn from(error: ClientError) -> Self {
         match error {
-            ClientError::TimedOut { last } | ClientError::NotReached { last } => FsError::TimedOut { last },
-            ClientError::NoSpace { what } => FsError::NoSpace { what },
-            ClientError::SessionLost => FsError::SessionLost,
-            ClientError::Denied { .. } => FsError::Refused(Refusal::AccessDenied),
             ClientError::TooManyOpen => FsError::TooManyHandles,
             // Not expected here: the commit path handles this error.
             refused @ ClientError::StoreFirst => FsError::Io { what: refused.to_string() },
             ClientError::Unsupported { .. } => FsError::Unsupported,
-            ClientError::Refused { what } => FsError::Io { what },
+            other => FileError::from(other).into(),
         }
     }
 }

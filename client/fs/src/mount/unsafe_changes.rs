@@ -6,7 +6,7 @@
 
 use super::sessions::MountSessions;
 use crate::ClientError;
-use crate::file::{FileError, FileService};
+use crate::file::{Delegation, FileError, FileService};
 use crate::write_behind::WriteBehind;
 use futures::future::join_all;
 use mooseng_core::id::InodeId;
@@ -17,11 +17,11 @@ use mooseng_core::{limit, probe};
 const UNSAFE_BYTES_MAX: u64 = 1 << 20;
 const UNSAFE_FILES_MAX: usize = 1_024;
 
-/// A file that is open for writing, under the delegation with this index.
+/// A file that is open for writing, under this delegation.
 #[derive(Clone, Copy)]
 pub(super) struct UnsyncedFile {
     inode: InodeId,
-    delegated_at: u64,
+    delegation: Delegation,
 }
 
 impl MountSessions {
@@ -42,11 +42,7 @@ impl MountSessions {
         if !may_wait_later || self.holds().is_read_only(inode) || self.is_forwarding(inode) {
             return None;
         }
-        Some(UnsyncedFile { inode, delegated_at: self.delegated_at(inode)? })
-    }
-
-    fn delegated_at(&self, inode: InodeId) -> Option<u64> {
-        self.cache()?.delegated_at(inode, self.env.clock().now())
+        Some(UnsyncedFile { inode, delegation: self.delegation(inode)? })
     }
 
     pub(super) async fn on_unsafe_change(
@@ -60,7 +56,7 @@ impl MountSessions {
             let known = state.unsafe_files.entry(file.inode).or_insert(attr.into());
             known.version = known.version.max(attr.version);
         });
-        if self.delegated_at(file.inode) == Some(file.delegated_at) {
+        if self.delegation(file.inode) == Some(file.delegation) {
             return Ok(());
         }
         // The reply may show another mount's change, too.
