@@ -157,16 +157,11 @@ struct FileEntry {
     flags: (InodeFlags, u64),
 }
 
+#[derive(Default)]
 struct FileTable {
     entries: BTreeMap<InodeId, FileEntry>,
-    /// Closed files are removed when there are this many entries.
+    /// Closed files are removed when there are this many entries, and at least [`CLOSED_MAX`].
     prune_at: usize,
-}
-
-impl Default for FileTable {
-    fn default() -> Self {
-        Self { entries: BTreeMap::new(), prune_at: limit!(CLOSED_MAX, 2) }
-    }
 }
 
 impl FileTable {
@@ -185,9 +180,9 @@ impl FileTable {
         let size = committed.filter(|committed| committed.version > size.version).unwrap_or(size);
         let losses = self.entries.get(&inode).map(|entry| entry.losses.clone()).unwrap_or_default();
         losses.on_reopened();
-        if self.entries.len() >= self.prune_at {
+        if self.entries.len() >= self.prune_at.max(limit!(CLOSED_MAX, 2)) {
             self.entries.retain(|_, entry| entry.file.strong_count() > 0);
-            self.prune_at = (self.entries.len() * 2).max(limit!(CLOSED_MAX, 2));
+            self.prune_at = self.entries.len() * 2;
         }
         let file = Arc::new(SharedFile::new(mount.clone(), inode, class, size));
         let committed = file.with(|state| state.committed());
@@ -265,8 +260,7 @@ impl OpenFileSet {
     /// Fetches the class of a file, and uses it for the next writes.
     pub(crate) async fn refresh_class(&self, inode: InodeId) -> Option<FileClass> {
         let class = self.mount.fetch_class(inode).await?;
-        let file = self.open.lock().find(inode);
-        if let Some(file) = file {
+        if let Some(file) = self.find(inode) {
             file.set_class(class);
         }
         Some(class)

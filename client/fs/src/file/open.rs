@@ -290,16 +290,10 @@ impl OpenFile {
                 self.stream.lock().blocks.iter().map(|block| block.from).filter(|start| *start > from).min();
             return read_direct(to.min(next.unwrap_or(to))).await;
         };
-        match block.bytes.await {
-            Ok(bytes) => {
-                let run = Run { offset: block.from, bytes };
-                match run.clipped(from, to) {
-                    Some(run) => Ok(run),
-                    None => read_direct(to).await,
-                }
-            }
-            // The prefetch failed: a direct read succeeds or returns a current error.
-            Err(_) => read_direct(to).await,
+        match block.bytes.await.ok().and_then(|bytes| Run { offset: block.from, bytes }.clipped(from, to)) {
+            Some(run) => Ok(run),
+            // If the prefetch failed, a direct read succeeds or returns a current error.
+            None => read_direct(to).await,
         }
     }
 

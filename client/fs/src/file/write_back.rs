@@ -90,7 +90,7 @@ impl SharedFile {
         self.with(|state| state.check_not_undone())?;
         let target = self.mount.store.likely_target(class);
         let packed = pack(runs, scaled(self.mount.config.slice_bytes_max, &target));
-        let mut prepared = self.prepare(number, class, &packed).await;
+        let mut prepared = self.store(number, class, &packed, self.may_be_inline(number, class)).await;
         let mut in_turn = false;
         loop {
             let error = match prepared {
@@ -133,18 +133,8 @@ impl SharedFile {
                 self.set_class(class);
             }
             assert!(!in_turn || self.with(|state| state.is_first(number)), "a set stays first until done");
-            prepared = self.prepare(number, class, &packed).await;
+            prepared = self.store(number, class, &packed, self.may_be_inline(number, class)).await;
         }
-    }
-
-    /// Stores a set on chunk servers, unless it may be committed inline.
-    async fn prepare(
-        &self,
-        number: u64,
-        class: FileClass,
-        packed: &[Packed],
-    ) -> Result<PreparedSet, FileError> {
-        self.store(number, class, packed, self.may_be_inline(number, class)).await
     }
 
     /// Is the error transient? A soft mount also gives up after its timeout.
