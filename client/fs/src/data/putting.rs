@@ -97,8 +97,7 @@ impl ServerChannels {
         let moved_at = self.client(server).map(|client| client.channel().traffic().moved_at);
         self.change_table(|table, now| {
             table.failed(server, now);
-            table.was_reached(server, moved_at.unwrap_or_default());
-            table.set_stopped(server, is_stopped);
+            table.note_contact(server, moved_at.unwrap_or_default(), is_stopped);
         });
         Ok(Err(PutFailure::Unavailable))
     }

@@ -260,14 +260,13 @@ impl ServerTable {
         self.servers.get(&server).map(|info| (info.process, &info.address))
     }
 
-    /// Records that data have reached a failing disk's host. Its earlier failures then do not make it overdue.
-    pub(super) fn was_reached(&mut self, server: ServerId, at: Instant) {
-        self.suspicions.entry(server).and_modify(|suspicion| suspicion.since = suspicion.since.max(at));
-    }
-
-    /// Records whether a failing disk's host has refused the connection. Parts do not wait for a stopped server.
-    pub(super) fn set_stopped(&mut self, server: ServerId, is_stopped: bool) {
-        self.suspicions.entry(server).and_modify(|suspicion| suspicion.is_stopped = is_stopped);
+    /// Records when data last reached a failing disk's host, so that its earlier failures do not make it overdue, and
+    /// whether the host has refused the connection. Parts do not wait for a stopped server.
+    pub(super) fn note_contact(&mut self, server: ServerId, reached_at: Instant, is_stopped: bool) {
+        if let Some(suspicion) = self.suspicions.get_mut(&server) {
+            suspicion.since = suspicion.since.max(reached_at);
+            suspicion.is_stopped = is_stopped;
+        }
     }
 
     /// How other chunk servers fetch a part from this disk.
