@@ -72,8 +72,6 @@ pub struct SessionConfig {
     /// How long an operation may take in all before it ends in
     /// [`ClientError::TimedOut`] or [`ClientError::NotReached`].
     pub operation_timeout: Duration,
-    /// Timeout for one server before the next is tried.
-    pub attempt_timeout: Duration,
     /// Max changes in flight in each group and each volume. The server caches at least as many replies.
     pub window: u64,
     /// Limits the load that retries add to failing servers.
@@ -94,7 +92,6 @@ impl SessionConfig {
             members: MemberList::default(),
             silence: LeaderSilence::default(),
             operation_timeout: Duration::from_secs(60),
-            attempt_timeout: Duration::from_millis(300),
             window: 128,
             retries: RetryConfig::default(),
             channel: ChannelConfig::default(),

@@ -44,6 +44,8 @@ const FAILURES_MAX: u32 = 6;
 const UNRELEASED_MAX: usize = 1_024;
 /// While mounts wait for jobs, an idle worker asks this many times as often.
 const AWAITED_SPEEDUP: u32 = 50;
+/// Extents of a slice are read together if the gap between them is at most this.
+const GAP_BYTES_MAX: u32 = 64 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CompactorConfig {
@@ -57,8 +59,6 @@ pub struct CompactorConfig {
     pub idle: Duration,
     /// For copies, as in [`super::FileConfig`].
     pub slice_bytes_max: usize,
-    /// Extents of a slice are read together if the gap between them is at most this.
-    pub gap_bytes_max: u32,
 }
 
 impl Default for CompactorConfig {
@@ -69,7 +69,6 @@ impl Default for CompactorConfig {
             pause_min: Duration::from_millis(1),
             idle: Duration::from_secs(1),
             slice_bytes_max: 4 << 20,
-            gap_bytes_max: 64 << 10,
         }
     }
 }
@@ -260,7 +259,7 @@ impl Worker<'_> {
     /// Reads the job's extents, sorted by offset. Skips unreadable ones, so a lost slice does not block the
     /// rest.
     async fn read(&self, job: &CompactionJob) -> Vec<(FileExtent, Bytes)> {
-        let spans = spans(&job.extents, self.config.gap_bytes_max);
+        let spans = spans(&job.extents, GAP_BYTES_MAX);
         let reads = spans.iter().map(|span| self.read_span(job, span));
         let read: Vec<_> =
             stream::iter(reads.collect::<Vec<_>>()).buffer_unordered(READS_MAX).collect().await;

@@ -25,6 +25,8 @@ const PENDING_WAIT: Duration = Duration::from_millis(20);
 /// How often the timeout of an attempt doubles while a volume refuses the call. A read in `strong` starts again with each
 /// attempt, so one of them must outlast the round trip to another region.
 const DOUBLINGS_MAX: u32 = 3;
+/// Timeout for one server before the next is tried.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The retry state of one call, which tries one server after another.
 pub(super) struct RetryState<'a> {
@@ -147,7 +149,7 @@ impl<'a> RetryState<'a> {
         // Leave enough time to try every server.
         let share =
             self.end.since(now) / shared.with_link(group, |link, _| link.route.members().len()) as u32;
-        let max = shared.config.attempt_timeout * (1 << self.doublings);
+        let max = ATTEMPT_TIMEOUT * (1 << self.doublings);
         let limit = plant!("attempt-leaves-others-no-time", max.min(share.max(ATTEMPT_MIN)), max);
         let deadline = self.end.min(now + limit);
         self.wait = match shared.classify(call(client, deadline, self.owner).await) {
