@@ -34,8 +34,8 @@ use mooseng_core::id::RegionId;
 use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_volume::{
-    MemberCommand, MemberStatus, Mode, PeerCall, PeerReply, PeerRequest, Phase, Progress, Vector,
-    VolumeCommand, VolumeError, VolumeKey, VolumeQuery, VolumeReply, VolumeRequest, Work,
+    MemberCommand, MemberStatus, Mode, PeerCall, PeerReply, Phase, Progress, Vector, VolumeCommand,
+    VolumeError, VolumeKey, VolumeQuery, VolumeReply, VolumeRequest, Work,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -370,10 +370,6 @@ impl Volume {
     async fn stop(&self, reason: String) -> Result<Progress, Failure> {
         self.env().note(Event::Note(format!("volume {} stops merging: {reason}", self.key.id.get())));
         self.set_phase(Phase::Stopped { reason }).await
-    }
-
-    fn request(&self, call: PeerCall) -> PeerRequest {
-        PeerRequest::Volume { volume: self.key, call: Box::new(call) }
     }
 
     pub(crate) async fn call_peer(

@@ -9,8 +9,8 @@ use mooseng_core::env::{sleep, timeout};
 use mooseng_core::id::RegionId;
 use mooseng_core::time::Instant;
 use mooseng_volume::{
-    Ballot, MemberCommand, MemberId, MemberStatus, Mode, PeerCall, PeerReply, Progress, VolumeCommand,
-    VolumeReply, VolumeRequest, Work,
+    Ballot, MemberCommand, MemberId, MemberStatus, Mode, PeerCall, PeerReply, PeerRequest, Progress,
+    VolumeCommand, VolumeReply, VolumeRequest, Work,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -131,7 +131,8 @@ async fn ask(volume: &Volume, voter: MemberId, region: RegionId, ballot: Ballot)
     {
         return false;
     }
-    match link.call_any(&volume.request(PeerCall::Vote(ballot))).await {
+    let request = PeerRequest::Volume { volume: volume.key, call: Box::new(PeerCall::Vote(ballot)) };
+    match link.call_any(&request).await {
         Ok(PeerReply::Volume(VolumeReply::Progress(progress))) => progress.member == voter,
         _ => false,
     }
