@@ -16,11 +16,6 @@ pub(super) struct Packed {
 }
 
 impl Packed {
-    #[cfg(test)]
-    pub(super) fn extents_count(&self) -> usize {
-        self.places.len()
-    }
-
     pub(super) fn extents(&self, slice: SliceId) -> impl Iterator<Item = FileExtent> + '_ {
         self.places.iter().map(move |(offset, length, slice_offset)| FileExtent {
             offset: *offset,

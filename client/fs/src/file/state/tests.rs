@@ -1,6 +1,7 @@
 //! Tests of the state of an open file.
 
 use super::*;
+use mooseng_core::id::SliceId;
 
 fn size(bytes: u64, version: u64) -> Size {
     Size { bytes, version, replacements: 0 }
@@ -253,7 +254,8 @@ fn a_set_fits_a_commit_down_to_one_extent() {
                 let (sealed, _) = state.seal().unwrap();
                 let runs = state.changes.back().unwrap().runs.clone();
                 let packed = crate::file::pack::pack(&runs, 8);
-                let extents: usize = packed.iter().map(|packed| packed.extents_count()).sum();
+                let slice = SliceId::from_raw(1).unwrap();
+                let extents = packed.iter().flat_map(|packed| packed.extents(slice)).count();
                 assert!(extents <= extents_max && packed.len() <= 2, "{extents} extents in set {sealed}");
             }
             write(&mut state, number * 7 % 100 * 5, b"abc", 0);
