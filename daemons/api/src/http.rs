@@ -12,7 +12,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
-use futures::future::BoxFuture;
+use mooseng_core::env::async_trait;
 use mooseng_core::id::SessionId;
 use mooseng_core::identity::{Claims, Role, Roles};
 use mooseng_machine::{RECORDER, RealEnv};
@@ -26,17 +26,18 @@ use tokio::net::TcpListener;
 const READERS: Roles = Roles::of(&[Role::Reader, Role::Operator, Role::Console]);
 
 /// Readiness and metrics of a metadata server, chunk server or mount.
+#[async_trait]
 pub trait Monitored: Send + Sync + 'static {
     fn role(&self) -> ProcessRole;
 
     /// `Ok` if the process can serve requests now, otherwise the reason.
-    fn ready(&self) -> BoxFuture<'_, Result<(), String>>;
+    async fn ready(&self) -> Result<(), String>;
 
-    fn metrics(&self) -> BoxFuture<'_, Metrics>;
+    async fn metrics(&self) -> Metrics;
 
     /// The metrics that cost no other process any work. The consoles get them each second.
-    fn local_metrics(&self) -> BoxFuture<'_, Metrics> {
-        self.metrics()
+    async fn local_metrics(&self) -> Metrics {
+        self.metrics().await
     }
 
     fn session(&self) -> Option<SessionId> {
@@ -107,19 +108,20 @@ mod tests {
 
     struct NotReady;
 
+    #[async_trait]
     impl Monitored for NotReady {
         fn role(&self) -> ProcessRole {
             ProcessRole::Meta
         }
 
-        fn ready(&self) -> BoxFuture<'_, Result<(), String>> {
-            Box::pin(async { Err("no leader is known".to_owned()) })
+        async fn ready(&self) -> Result<(), String> {
+            Err("no leader is known".to_owned())
         }
 
-        fn metrics(&self) -> BoxFuture<'_, Metrics> {
+        async fn metrics(&self) -> Metrics {
             let mut metrics = Metrics::default();
             metrics.gauge("mooseng_things", [3]);
-            Box::pin(async { metrics })
+            metrics
         }
     }
 

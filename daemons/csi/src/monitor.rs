@@ -1,8 +1,8 @@
 //! Readiness and metrics, for the probes of the driver's pods. No label names a claim.
 
 use crate::server::Part;
-use futures::future::BoxFuture;
 use mooseng_api::http::{Metrics, Monitored};
+use mooseng_core::env::async_trait;
 use mooseng_core::sync::Mutex;
 use mooseng_net::proto::telemetry::ProcessRole;
 use std::collections::BTreeMap;
@@ -31,30 +31,29 @@ impl Monitor {
     }
 }
 
+#[async_trait]
 impl Monitored for Monitor {
     fn role(&self) -> ProcessRole {
         ProcessRole::Mount
     }
 
-    fn ready(&self) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async {
-            match self.part.get().ok_or("has not reached the cluster yet")? {
-                Part::Node(node) => node.check().map_err(|status| status.message().to_owned()),
-                Part::Controller(controller) => {
-                    let checked = tokio::time::timeout(CHECK_TIMEOUT, controller.check()).await;
-                    let checked = checked.map_err(|_| "the leader does not answer; see `mooseng status`")?;
-                    checked.map_err(|error| error.to_string())
-                }
+    async fn ready(&self) -> Result<(), String> {
+        match self.part.get().ok_or("has not reached the cluster yet")? {
+            Part::Node(node) => node.check().map_err(|status| status.message().to_owned()),
+            Part::Controller(controller) => {
+                let checked = tokio::time::timeout(CHECK_TIMEOUT, controller.check()).await;
+                let checked = checked.map_err(|_| "the leader does not answer; see `mooseng status`")?;
+                checked.map_err(|error| error.to_string())
             }
-        })
+        }
     }
 
-    fn metrics(&self) -> BoxFuture<'_, Metrics> {
+    async fn metrics(&self) -> Metrics {
         let mut metrics = Metrics::default();
         for ((operation, code), count) in &*self.counts.lock() {
             let labels = vec![("operation", operation.clone()), ("code", code.clone())];
             metrics.add("mooseng_csi_operations_total", "counter", [(labels, *count)]);
         }
-        Box::pin(async { metrics })
+        metrics
     }
 }

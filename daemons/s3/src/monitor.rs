@@ -2,9 +2,9 @@
 
 use crate::exchange::State;
 use crate::keys::Keys;
-use futures::future::BoxFuture;
 use hyper::header::CONTENT_LENGTH;
 use mooseng_api::http::{Metrics, Monitored};
+use mooseng_core::env::async_trait;
 use mooseng_core::sync::Mutex;
 use mooseng_core::telemetry::Histogram;
 use mooseng_net::proto::telemetry::ProcessRole;
@@ -52,16 +52,17 @@ impl Monitor {
     }
 }
 
+#[async_trait]
 impl Monitored for Monitor {
     fn role(&self) -> ProcessRole {
         ProcessRole::Mount
     }
 
-    fn ready(&self) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async { self.keys.ready() })
+    async fn ready(&self) -> Result<(), String> {
+        self.keys.ready()
     }
 
-    fn metrics(&self) -> BoxFuture<'_, Metrics> {
+    async fn metrics(&self) -> Metrics {
         let mut metrics = self.keys.metrics();
         let counts = self.counts.lock();
         metrics.add("mooseng_s3_received_bytes_total", "counter", [(Vec::new(), counts.received_bytes)]);
@@ -74,6 +75,6 @@ impl Monitored for Monitor {
             }
             metrics.histogram("mooseng_s3_request_seconds", vec![label], operation.times.clone());
         }
-        Box::pin(async { metrics })
+        metrics
     }
 }

@@ -2,9 +2,10 @@
 //! clients see.
 
 use futures::FutureExt;
-use futures::future::{BoxFuture, join_all, select_ok};
+use futures::future::{join_all, select_ok};
 use mooseng_api::http::{Labels, Metrics, Monitored};
 use mooseng_chunk::{ChunkServerConfig, DiskList};
+use mooseng_core::env::async_trait;
 use mooseng_machine::RealEnv;
 use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusReply, ChunkStatusRequest};
 use mooseng_net::proto::telemetry::ProcessRole;
@@ -35,32 +36,30 @@ impl ChunkRole {
     }
 }
 
+#[async_trait]
 impl Monitored for ChunkRole {
     fn role(&self) -> ProcessRole {
         ProcessRole::Chunk
     }
 
     /// Ready once the server has opened a store and responds.
-    fn ready(&self) -> BoxFuture<'_, Result<(), String>> {
-        async {
-            let calls = Vec::from_iter(self.numbers().into_iter().map(|disk| self.status(disk).boxed()));
-            if calls.is_empty() {
-                return Err("the server has no disk".to_owned());
-            }
-            let status = select_ok(calls).await;
-            status.map(|_| ()).map_err(|error| format!("the server is not responding: {error}"))
+    async fn ready(&self) -> Result<(), String> {
+        let calls = Vec::from_iter(self.numbers().into_iter().map(|disk| self.status(disk).boxed()));
+        if calls.is_empty() {
+            return Err("the server has no disk".to_owned());
         }
-        .boxed()
+        let status = select_ok(calls).await;
+        status.map(|_| ()).map_err(|error| format!("the server is not responding: {error}"))
     }
 
-    fn metrics(&self) -> BoxFuture<'_, Metrics> {
-        let ask = move |disk| self.status(disk).map(move |reply| (disk, reply.ok()));
-        join_all(self.numbers().into_iter().map(ask)).map(|disks| metrics(&disks)).boxed()
+    async fn metrics(&self) -> Metrics {
+        let ask = |disk| async move { (disk, self.status(disk).await.ok()) };
+        metrics(&join_all(self.numbers().into_iter().map(ask)).await)
     }
 
     /// The consoles learn of a host's disks from the leader.
-    fn local_metrics(&self) -> BoxFuture<'_, Metrics> {
-        if self.disks.is_some() { async { Metrics::default() }.boxed() } else { self.metrics() }
+    async fn local_metrics(&self) -> Metrics {
+        if self.disks.is_some() { Metrics::default() } else { self.metrics().await }
     }
 }
 

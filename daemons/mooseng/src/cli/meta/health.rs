@@ -2,13 +2,11 @@
 //! reflect what clients see.
 
 use super::changes::HealthChanges;
-use futures::FutureExt;
-use futures::future::BoxFuture;
 use mooseng_admin::regions::Regions;
 use mooseng_admin::verdict::space_warning;
 use mooseng_admin::{ca, disks, history, rebalance};
 use mooseng_api::http::{Labels, Metrics, Monitored};
-use mooseng_core::env::{Address, sleep};
+use mooseng_core::env::{Address, async_trait, sleep};
 use mooseng_machine::RealEnv;
 use mooseng_net::proto::admin::{
     AdminClient, ChunkServerHealth, DrainProgress, HealthReply, HealthRequest, LeaderReport,
@@ -88,38 +86,29 @@ impl MetaRole {
     }
 }
 
+#[async_trait]
 impl Monitored for MetaRole {
     fn role(&self) -> ProcessRole {
         ProcessRole::Meta
     }
 
-    fn ready(&self) -> BoxFuture<'_, Result<(), String>> {
-        async {
-            match self.status().await {
-                Ok(reply) => ready(&reply),
-                Err(error) => Err(format!("the server is not responding: {error}")),
-            }
+    async fn ready(&self) -> Result<(), String> {
+        match self.status().await {
+            Ok(reply) => ready(&reply),
+            Err(error) => Err(format!("the server is not responding: {error}")),
         }
-        .boxed()
     }
 
-    fn metrics(&self) -> BoxFuture<'_, Metrics> {
-        async {
-            let (status, health) = self.status_and_health(HealthRequest::default()).await;
-            let mut all =
-                metrics(status.as_ref()).and(health.as_ref().map(cluster_metrics).unwrap_or_default());
-            all.gauge(
-                "mooseng_meta_keys_locked",
-                health.as_ref().map(|health| u64::from(health.locked_keys)),
-            );
-            let is_leader = health.is_some_and(|health| health.report.is_some());
-            if is_leader { all.and(self.region_metrics().await) } else { all }
-        }
-        .boxed()
+    async fn metrics(&self) -> Metrics {
+        let (status, health) = self.status_and_health(HealthRequest::default()).await;
+        let mut all = metrics(status.as_ref()).and(health.as_ref().map(cluster_metrics).unwrap_or_default());
+        all.gauge("mooseng_meta_keys_locked", health.as_ref().map(|health| u64::from(health.locked_keys)));
+        let is_leader = health.is_some_and(|health| health.report.is_some());
+        if is_leader { all.and(self.region_metrics().await) } else { all }
     }
 
-    fn local_metrics(&self) -> BoxFuture<'_, Metrics> {
-        async { metrics(self.status().await.ok().as_ref()) }.boxed()
+    async fn local_metrics(&self) -> Metrics {
+        metrics(self.status().await.ok().as_ref())
     }
 }
 

@@ -1,9 +1,8 @@
 //! Readiness and metrics of a mount.
 
-use futures::FutureExt;
-use futures::future::BoxFuture;
 use mooseng_api::http::{Metrics, Monitored};
 use mooseng_client::mount::{Mount, MountStats};
+use mooseng_core::env::async_trait;
 use mooseng_core::id::SessionId;
 use mooseng_core::sync::Mutex;
 use mooseng_fuse::MountPoint;
@@ -43,26 +42,24 @@ impl MountRole {
     }
 }
 
+#[async_trait]
 impl Monitored for MountRole {
     fn role(&self) -> ProcessRole {
         ProcessRole::Mount
     }
 
     /// Ready if the file system is mounted and the metadata service responds.
-    fn ready(&self) -> BoxFuture<'_, Result<(), String>> {
-        async {
-            self.check().await?;
-            if self.place.is_mounted() { Ok(()) } else { Err("not mounted".to_owned()) }
-        }
-        .boxed()
+    async fn ready(&self) -> Result<(), String> {
+        self.check().await?;
+        if self.place.is_mounted() { Ok(()) } else { Err("not mounted".to_owned()) }
     }
 
-    fn metrics(&self) -> BoxFuture<'_, Metrics> {
-        async { metrics(Some(self.check().await.is_ok()), self.mount().map(|mount| mount.stats())) }.boxed()
+    async fn metrics(&self) -> Metrics {
+        metrics(Some(self.check().await.is_ok()), self.mount().map(|mount| mount.stats()))
     }
 
-    fn local_metrics(&self) -> BoxFuture<'_, Metrics> {
-        async { metrics(None, self.mount().map(|mount| mount.stats())) }.boxed()
+    async fn local_metrics(&self) -> Metrics {
+        metrics(None, self.mount().map(|mount| mount.stats()))
     }
 
     fn session(&self) -> Option<SessionId> {
