@@ -10,8 +10,6 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
-pub use mooseng_meta_state::check_file_class;
-
 /// Rewrites without progress for this long are a warning.
 const STALL_MS_MAX: u64 = 3_600_000;
 

@@ -96,16 +96,14 @@ impl Regions {
         let others = present.clone().filter(|(region, _)| **region != report.region);
         let links =
             others.map(|(region, entry)| Link { name: entry.name.clone(), report: link_to(report, *region) });
+        let gateways = || report.gateways.iter();
         let volumes = table.volumes.iter().map(|(id, entry)| {
             let key = VolumeKey { id: *id, nonce: entry.nonce };
-            let mut members = report.gateways.iter().flat_map(|gateway| &gateway.volumes);
+            let mut members = gateways().flat_map(|gateway| &gateway.volumes);
             let status = members.find(|status| status.progress.volume == key);
             let epoch = status.map(|status| status.progress.position.epoch);
-            let detours = report
-                .gateways
-                .iter()
-                .flat_map(|gateway| &gateway.detours)
-                .filter(|(volume, _)| *volume == key);
+            let detours =
+                gateways().flat_map(|gateway| &gateway.detours).filter(|(volume, _)| *volume == key);
             Volume {
                 id: *id,
                 name: if entry.path.is_empty() { id.get().to_string() } else { entry.path.clone() },
@@ -115,12 +113,8 @@ impl Regions {
                     .map(|epoch| region_name(table, epoch.home)),
                 lags: status.map(|status| lags(table, status, now)).unwrap_or_default(),
                 status: status.cloned(),
-                obstacle: report.gateways.iter().find_map(|gateway| gateway.obstacles.get(&key)).cloned(),
-                merge_failure: report
-                    .gateways
-                    .iter()
-                    .find_map(|gateway| gateway.merge_failures.get(&key))
-                    .cloned(),
+                obstacle: gateways().find_map(|gateway| gateway.obstacles.get(&key)).cloned(),
+                merge_failure: gateways().find_map(|gateway| gateway.merge_failures.get(&key)).cloned(),
                 detours: detours.map(|(_, region)| region_name(table, *region)).collect(),
             }
         });
@@ -128,7 +122,7 @@ impl Regions {
             name: region_name(table, report.region),
             table_home: region_name(table, table.position.epoch.home),
             ring: present.map(|(_, entry)| entry.name.clone()).collect(),
-            gateways: report.gateways.iter().map(|report| report.gateway.name.clone()).collect(),
+            gateways: gateways().map(|report| report.gateway.name.clone()).collect(),
             links: links.collect(),
             volumes: volumes.collect(),
         }

@@ -79,35 +79,29 @@ impl FileInfo {
             return Err(AdminError::Other(format!("{path} is {kind}; specify a regular file")));
         }
         let listed = namespace.session.chunk_servers().await?;
-        let buckets = listed.buckets;
-        let servers = listed.servers.into_iter().map(|status| (ServerId(status.server), status)).collect();
-        let class_name = namespace.class_name(attr.class).await?;
-        let mut extents = Vec::new();
-        let mut slices = BTreeMap::new();
+        let mut info = Self {
+            path: path.to_string(),
+            attr,
+            class_name: namespace.class_name(attr.class).await?,
+            extents: Vec::new(),
+            slices: BTreeMap::new(),
+            servers: listed.servers.into_iter().map(|status| (ServerId(status.server), status)).collect(),
+            buckets: listed.buckets,
+            damaged: None,
+        };
         let mut offset = 0;
         while offset < attr.size {
-            match namespace
-                .query(path, Query::Map { inode: attr.inode, offset, length: attr.size - offset })
-                .await?
-            {
-                Answer::Map { extents: more, slices: used, end, .. } if end > offset => {
-                    extents.extend(more);
-                    slices.extend(used.into_iter().map(|slice| (slice.slice, slice)));
+            let map = Query::Map { inode: attr.inode, offset, length: attr.size - offset };
+            match namespace.query(path, map).await? {
+                Answer::Map { extents, slices, end, .. } if end > offset => {
+                    info.extents.extend(extents);
+                    info.slices.extend(slices.into_iter().map(|slice| (slice.slice, slice)));
                     offset = end;
                 }
                 other => return Err(unexpected_reply(&other)),
             }
         }
-        Ok(Self {
-            path: path.to_string(),
-            attr,
-            class_name,
-            extents,
-            slices,
-            servers,
-            buckets,
-            damaged: None,
-        })
+        Ok(info)
     }
 
     async fn fetch_damage(&mut self, leader: &mut Leader) -> Result<()> {
@@ -133,10 +127,8 @@ impl FileInfo {
 
     fn liveness(&self, server: ServerId) -> ChunkServerLiveness {
         if server.is_bucket() {
-            return self
-                .buckets
-                .get(&server.0)
-                .map_or(ChunkServerLiveness::Silent, |_| ChunkServerLiveness::Alive);
+            let is_served = self.buckets.contains_key(&server.0);
+            return if is_served { ChunkServerLiveness::Alive } else { ChunkServerLiveness::Silent };
         }
         self.servers.get(&server).map_or(ChunkServerLiveness::Unspecified, ChunkServerStatus::liveness)
     }
@@ -182,17 +174,12 @@ impl FileInfo {
             let state = liveness_name(self.liveness(bucket));
             return format!("  its object is {damage}in {}, {state}", self.bucket_name(bucket));
         }
-        let Some(server) = server.filter(|server| self.servers.contains_key(server)) else {
+        let Some(status) = server.and_then(|server| self.servers.get(&server)) else {
             return format!("  part {index} is missing, repair pending");
         };
-        let location = self.servers.get(&server).map_or(String::new(), |status| {
-            let rack = if status.rack.is_empty() { "-" } else { &status.rack };
-            format!(" at {} in rack {}", escaped(&status.address), escaped(rack))
-        });
-        format!(
-            "  part {index} is {damage}on chunk server {}{location}, {}",
-            server.0,
-            liveness_name(self.liveness(server))
-        )
+        let rack = if status.rack.is_empty() { "-" } else { &status.rack };
+        let location = format!("at {} in rack {}", escaped(&status.address), escaped(rack));
+        let state = liveness_name(status.liveness());
+        format!("  part {index} is {damage}on chunk server {} {location}, {state}", status.server)
     }
 }

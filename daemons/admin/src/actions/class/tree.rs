@@ -3,6 +3,7 @@
 //! The command moves no data. Compaction copies the slices that are not in their file's class, and its commits skip
 //! what writers have changed meanwhile. So the command can be interrupted and repeated.
 
+use crate::context::Surface;
 use crate::error::{AdminError, Result};
 use crate::keys::is_erased;
 use crate::namespace::{Namespace, attr_of, unexpected_reply};
@@ -46,6 +47,7 @@ struct Counts {
 
 struct Conversion<'a> {
     namespace: &'a Namespace,
+    surface: Surface,
     top: &'a NsPath,
     class: FileClass,
     /// Files of these classes keep their key.
@@ -61,8 +63,16 @@ pub(super) async fn convert(
     (class, guarded): (FileClass, Classes),
     waits: bool,
 ) -> Result<()> {
-    let mut conversion =
-        Conversion { namespace, top, class, guarded, refusals: BTreeSet::new(), kept_classes: Vec::new() };
+    let surface = namespace.admin.surface;
+    let mut conversion = Conversion {
+        namespace,
+        surface,
+        top,
+        class,
+        guarded,
+        refusals: BTreeSet::new(),
+        kept_classes: Vec::new(),
+    };
     let mut changed = 0;
     for number in 1..=SETTING_WALKS_MAX {
         match conversion.walk(Task::Set).await?.changed {
@@ -70,13 +80,10 @@ pub(super) async fn convert(
             more => changed += more,
         }
         if number == SETTING_WALKS_MAX {
-            namespace
-                .admin
-                .surface
-                .warn("warning: files keep moving, so some may have their old class; repeat the command");
+            surface.warn("warning: files keep moving, so some may have their old class; repeat the command");
         }
     }
-    namespace.admin.surface.warn(format_args!("changed the class of {}", count(changed, "inode")));
+    surface.warn(format_args!("changed the class of {}", count(changed, "inode")));
     if waits {
         conversion.follow().await?;
     }
@@ -107,7 +114,7 @@ impl Conversion<'_> {
             }
             let hint =
                 if self.now() > progressed + STALL { "; no progress, see `mooseng status`" } else { "" };
-            self.namespace.admin.surface.warn(format_args!(
+            self.surface.warn(format_args!(
                 "{} of {} left to convert{hint}",
                 human_size(bytes_left),
                 human_size(bytes)
@@ -147,7 +154,7 @@ impl Conversion<'_> {
             self.visit_all(task, &inodes, &mut total).await?;
             if task == Task::Set && self.now() >= printed + INTERVAL {
                 printed = self.now();
-                self.namespace.admin.surface.warn(format_args!(
+                self.surface.warn(format_args!(
                     "checked {}, changed {}",
                     count(total.inodes, "inode"),
                     total.changed
@@ -170,10 +177,7 @@ impl Conversion<'_> {
                     && !self.kept_classes.contains(&class)
                 {
                     self.kept_classes.push(class);
-                    self.namespace
-                        .admin
-                        .surface
-                        .warn(format_args!("skipping all of this class: {}", escaped(&line)));
+                    self.surface.warn(format_args!("skipping all of this class: {}", escaped(&line)));
                 }
                 total.inodes += 1;
                 total.changed += counts.changed;
@@ -191,7 +195,7 @@ impl Conversion<'_> {
             Err(error @ AdminError::Refused { .. }) => {
                 let line = escaped(&error.to_string());
                 if self.refusals.insert(line.clone()) {
-                    self.namespace.admin.surface.warn(line);
+                    self.surface.warn(line);
                 }
             }
             result => return result,
