@@ -47,7 +47,7 @@ pub(crate) async fn set(admin: &Admin, options: QuotaSet) -> Result<Outcome<Quot
     if options.change.grace.is_some() && limits.is_unlimited() {
         return Err(AdminError::Other(format!(
             "grace: {} would have no limit; add --soft-bytes or --soft-inodes",
-            old.title()
+            old.title
         )));
     }
     subject.set(namespace, limits).await?;
@@ -89,7 +89,8 @@ pub(crate) async fn ls(admin: &Admin, options: QuotaLs) -> Result<Outcome<Quotas
         (true, true) => owners(*USERS.start()..=*GROUPS.end()).await?,
     };
     let title = if options.users || options.groups { "OWNER" } else { "PATH" };
-    Ok(Outcome::new(Quotas { quotas: all.iter().map(QuotaUse::of).collect(), partial }, lines(title, &all)))
+    let lines = lines(title, &all);
+    Ok(Outcome::new(Quotas { quotas: all, partial }, lines))
 }
 
 /// Remove all limits of a directory, user or group
@@ -186,24 +187,14 @@ impl SubjectOptions {
 }
 
 impl Subject {
-    async fn report(&self, namespace: &Namespace) -> Result<Report> {
+    async fn report(&self, namespace: &Namespace) -> Result<QuotaUse> {
         match *self {
             Self::Directory(directory, ref path) => {
                 let (totals, quota) = namespace.usage(path, directory).await?;
-                Ok(Report {
-                    owner: None,
-                    name: path.to_string(),
-                    bytes: totals.bytes,
-                    inodes: totals.inodes(),
-                    quota,
-                })
+                Ok(QuotaUse::new(None, path.to_string(), totals.bytes, totals.inodes(), quota))
             }
             Self::Owner(owner) => {
-                let unused = || Report {
-                    owner: Some(owner),
-                    name: Names::of([owner]).get(owner),
-                    ..Report::default()
-                };
+                let unused = || QuotaUse::new(Some(owner), Names::of([owner]).get(owner), 0, 0, None);
                 Ok(list_owners(&namespace.admin, owner..=owner, 1).await?.0.pop().unwrap_or_else(unused))
             }
         }
@@ -234,7 +225,7 @@ async fn list_owners(
     admin: &Admin,
     range: RangeInclusive<Owner>,
     limit: usize,
-) -> Result<(Vec<Report>, bool)> {
+) -> Result<(Vec<QuotaUse>, bool)> {
     let mut leader = admin.leader();
     let mut owners = Vec::new();
     let mut is_partial = false;
@@ -259,18 +250,14 @@ async fn list_owners(
         );
     }
     let names = Names::of(owners.iter().map(|report| report.owner));
-    let report = |OwnerReport { owner, bytes, inodes, quota }| Report {
-        owner: Some(owner),
-        name: names.get(owner),
-        bytes,
-        inodes,
-        quota,
+    let report = |OwnerReport { owner, bytes, inodes, quota }| {
+        QuotaUse::new(Some(owner), names.get(owner), bytes, inodes, quota)
     };
     Ok((owners.into_iter().map(report).collect(), is_partial))
 }
 
 /// All quotas, sorted by path. Skips directories that are removed meanwhile.
-async fn list(namespace: &Namespace) -> Result<Vec<Report>> {
+async fn list(namespace: &Namespace) -> Result<Vec<QuotaUse>> {
     let (mut leader, mut names, mut reports) = (namespace.admin.leader(), BTreeMap::new(), Vec::new());
     let mut request = ListQuotasRequest::default();
     loop {
@@ -288,55 +275,14 @@ async fn list(namespace: &Namespace) -> Result<Vec<Report>> {
             }
         }
     }
-    reports.sort_by(|one, other| one.name.cmp(&other.name));
+    reports.sort_by(|one, other| one.path.cmp(&other.path));
     Ok(reports)
 }
 
-#[derive(Default)]
-struct Report {
-    owner: Option<Owner>,
-    /// That of the owner, or else a path.
-    name: String,
-    bytes: u64,
-    inodes: u64,
-    quota: Option<Quota>,
-}
-
-impl Report {
-    fn title(&self) -> String {
-        self.owner.map_or_else(|| self.name.clone(), |owner| format!("{} {}", owner.kind(), self.name))
-    }
-
-    /// The use, the limits and the end of the grace period: of bytes, and of inodes.
-    fn resources(&self) -> [(u64, Limit, Option<WallTime>); 2] {
-        let Quota { limits, bytes_grace_end, inodes_grace_end } = self.quota.unwrap_or_default();
-        [(self.bytes, limits.bytes, bytes_grace_end), (self.inodes, limits.inodes, inodes_grace_end)]
-    }
-
-    fn outcome(self) -> Outcome<QuotaUse> {
-        let title = if self.owner.is_some() { "OWNER" } else { "PATH" };
-        Outcome::new(QuotaUse::of(&self), lines(title, &[self]))
-    }
-
-    fn row(&self) -> [String; 8] {
-        let [(bytes, bytes_limit, bytes_end), (inodes, inodes_limit, inodes_end)] = self.resources();
-        [
-            self.title(),
-            human_size(bytes),
-            or_dash(bytes_limit.soft.map(human_size)),
-            or_dash(bytes_limit.hard.map(human_size)),
-            inodes.to_string(),
-            or_dash(inodes_limit.soft),
-            or_dash(inodes_limit.hard),
-            or_dash(bytes_end.into_iter().chain(inodes_end).min().map(utc)),
-        ]
-    }
-}
-
-fn lines(title: &str, reports: &[Report]) -> Vec<String> {
+fn lines(title: &str, reports: &[QuotaUse]) -> Vec<String> {
     table(
         [title, "SIZE", "SOFT", "HARD", "INODES", "SOFT", "HARD", "GRACE ENDS"],
-        reports.iter().map(Report::row),
+        reports.iter().map(QuotaUse::row),
     )
 }
 
@@ -357,26 +303,55 @@ pub struct QuotaUse {
     bytes: ResourceUse,
     inodes: ResourceUse,
     grace_seconds: Option<u32>,
+    /// The path, or the owner with its kind.
+    #[serde(skip)]
+    title: String,
+    #[serde(skip)]
+    quota: Option<Quota>,
 }
 
 impl QuotaUse {
-    fn of(report: &Report) -> Self {
-        let name_if = |kind| (report.owner.map_or("path", Owner::kind) == kind).then(|| report.name.clone());
-        let [bytes, inodes] = report.resources().map(|(used, Limit { soft, hard }, end)| ResourceUse {
+    /// `name` is that of the owner, or else a path.
+    fn new(owner: Option<Owner>, name: String, bytes: u64, inodes: u64, quota: Option<Quota>) -> Self {
+        let name_if = |kind| (owner.map_or("path", Owner::kind) == kind).then(|| name.clone());
+        let Quota { limits, bytes_grace_end, inodes_grace_end } = quota.unwrap_or_default();
+        let resource = |used, Limit { soft, hard }, end: Option<WallTime>| ResourceUse {
             used,
             soft,
             hard,
             grace_end: end.map(utc),
-        });
+        };
         Self {
             path: name_if("path"),
             user: name_if("user"),
             group: name_if("group"),
-            id: report.owner.map(Owner::id),
-            bytes,
-            inodes,
-            grace_seconds: report.quota.map(|quota| quota.limits.grace_seconds),
+            id: owner.map(Owner::id),
+            bytes: resource(bytes, limits.bytes, bytes_grace_end),
+            inodes: resource(inodes, limits.inodes, inodes_grace_end),
+            grace_seconds: quota.map(|quota| quota.limits.grace_seconds),
+            title: owner.map_or_else(|| name.clone(), |owner| format!("{} {name}", owner.kind())),
+            quota,
         }
+    }
+
+    fn outcome(self) -> Outcome<Self> {
+        let lines = lines(if self.path.is_some() { "PATH" } else { "OWNER" }, std::slice::from_ref(&self));
+        Outcome::new(self, lines)
+    }
+
+    fn row(&self) -> [String; 8] {
+        let Self { title, bytes, inodes, .. } = self;
+        [
+            title.clone(),
+            human_size(bytes.used),
+            or_dash(bytes.soft.map(human_size)),
+            or_dash(bytes.hard.map(human_size)),
+            inodes.used.to_string(),
+            or_dash(inodes.soft),
+            or_dash(inodes.hard),
+            // Times in UTC sort like their texts.
+            or_dash(bytes.grace_end.iter().chain(&inodes.grace_end).min()),
+        ]
     }
 }
 
