@@ -1,5 +1,6 @@
 //! What the metaloggers say about themselves, the restore points, and what is wrong with them. Pure.
 
+use crate::verdict::Topic;
 use crate::words::{count, human_duration, human_size, present};
 use mooseng_core::time::WallTime;
 use mooseng_machine::calendar::utc;
@@ -89,7 +90,14 @@ fn is_hook_behind(cursor: &NamedCursorLag) -> bool {
     cursor.lag_ms >= HOOK_LAG_MS_MAX
 }
 
-pub(crate) fn facts(report: &LeaderReport) -> Vec<String> {
+/// No change waits for a metalogger or a restore point, so nothing here is an error.
+pub(crate) fn judge(report: &LeaderReport) -> Option<Topic> {
+    let mut topic = Topic { facts: facts(report), ..Topic::new("metalogger") };
+    warnings(report).into_iter().for_each(|warning| topic.warn(warning.text));
+    (!topic.facts.is_empty()).then_some(topic)
+}
+
+fn facts(report: &LeaderReport) -> Vec<String> {
     let mut facts = Vec::from_iter(report.metaloggers.iter().filter_map(|status| fact(report, status)));
     let backup = report.backup.unwrap_or_default();
     let [newest, oldest] = [backup.point_age_ms, backup.oldest_point_age_ms].map(human_duration);

@@ -8,7 +8,6 @@ mod groups;
 mod impairment;
 mod memory;
 mod metadata;
-mod metaloggers;
 mod regions;
 mod storage;
 mod tolerance;
@@ -124,7 +123,7 @@ impl Verdict {
             topics.insert(1, groups::judge(survey, &groups));
         }
         topics.extend(survey.report().and_then(crate::buckets::judge));
-        topics.extend(survey.report().and_then(metaloggers::judge));
+        topics.extend(survey.report().and_then(crate::metaloggers::judge));
         topics.extend(console::judge(survey));
         if survey.regions.is_federated() {
             topics.push(regions::judge(&survey.regions));
