@@ -7,28 +7,20 @@ use mooseng_net::proto::raft::ReplicaState;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, ToSchema)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, ToSchema, strum::Display)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum GroupState {
     Healthy,
     /// It has a leader, but a voter does not follow it.
     Degraded,
     /// A majority of its voters runs, but has elected no leader.
     #[serde(rename = "no leader")]
+    #[strum(to_string = "no leader")]
     NoLeader,
     #[serde(rename = "no quorum")]
+    #[strum(to_string = "no quorum")]
     NoQuorum,
-}
-
-impl GroupState {
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Healthy => "healthy",
-            Self::Degraded => "degraded",
-            Self::NoLeader => "no leader",
-            Self::NoQuorum => "no quorum",
-        }
-    }
 }
 
 #[derive(Clone, Serialize, ToSchema)]

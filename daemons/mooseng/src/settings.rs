@@ -51,23 +51,16 @@ pub struct Section {
     pub keys: &'static [SettingKey],
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, strum::Display)]
 enum Source {
+    #[strum(to_string = "command line")]
     Flag,
+    #[strum(to_string = "variable {0}")]
     Environment(String),
+    #[strum(to_string = "in {0}")]
     File(String),
+    #[strum(to_string = "default")]
     Default,
-}
-
-impl fmt::Display for Source {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Source::Flag => f.write_str("command line"),
-            Source::Environment(variable) => write!(f, "variable {variable}"),
-            Source::File(path) => write!(f, "in {path}"),
-            Source::Default => f.write_str("default"),
-        }
-    }
 }
 
 /// A configuration error. Prints as one line.

@@ -246,7 +246,7 @@ async fn pin(admin: &Admin, request: &PlaceGroupRequest) -> Result<()> {
     Err(AdminError::Other(match groups.iter().find(|one| one.group == group && one.leader.is_none()) {
         Some(one) => format!(
             "group {group} has {}, and moves once its servers are back; see `mooseng cluster group ls`",
-            one.state.name()
+            one.state
         ),
         None => {
             format!(
@@ -263,7 +263,7 @@ fn row(group: &GroupSummary) -> [String; 9] {
     let running = Vec::from_iter(group.running.iter().map(name)).join(",");
     [
         group.group.to_string(),
-        group.state.name().to_owned() + if group.is_leaving { ", leaving" } else { "" },
+        group.state.to_string() + if group.is_leaving { ", leaving" } else { "" },
         or_dash(group.leader),
         or_dash(group.voters.map(|all| format!("{} of {all}", group.voters_available))),
         group.slots.to_string(),

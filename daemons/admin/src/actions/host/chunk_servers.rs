@@ -7,7 +7,6 @@ use crate::stop::{Stop, numbered};
 use crate::words::{escaped, human_size};
 use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport};
 use mooseng_net::proto::hosts::{HostStage, HostStatus};
-use std::fmt::{self, Display};
 
 /// A host with its registered chunk servers, or one chunk server.
 pub struct Node {
@@ -51,18 +50,12 @@ impl Node {
 }
 
 /// What a command names.
+#[derive(strum::Display)]
 pub enum Subject {
+    #[strum(to_string = "{0}")]
     Host(String),
+    #[strum(to_string = "{0}")]
     Disk(u64),
-}
-
-impl Display for Subject {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Host(name) => formatter.write_str(name),
-            Self::Disk(number) => number.fmt(formatter),
-        }
-    }
 }
 
 /// Finds a disk, or a host that has disks.
