@@ -1,8 +1,7 @@
 //! Turns changes of the cluster's health into events. Pure: it compares each report with the one before.
 
 use crate::cli::output::{count, escaped};
-use mooseng_admin::metaloggers::{self, Trouble};
-use mooseng_admin::{history, rebalance};
+use mooseng_admin::{history, metaloggers, rebalance};
 use mooseng_machine::LogEvent;
 use mooseng_machine::LogLevel::{Error, Info, Warning};
 use mooseng_net::proto::admin::{HealthReply, LeaderReport, MemberHealth};
@@ -29,10 +28,8 @@ struct LeaderChanges {
     repair_start: Option<u64>,
     /// The start of the last rebalance, or 0, and whether it runs. `None` before the first report.
     rebalance: Option<(u64, bool)>,
-    /// The kinds of the present warnings about the trash and snapshots.
-    history: BTreeSet<&'static str>,
-    /// The present warnings about metaloggers, with their names.
-    metaloggers: BTreeSet<(Trouble, String)>,
+    /// The kinds of the present warnings about the trash, snapshots and metaloggers, each with its metalogger.
+    warnings: BTreeSet<(&'static str, String)>,
 }
 
 impl HealthChanges {
@@ -62,8 +59,7 @@ impl HealthChanges {
                 self.leading.modes(report, &mut events);
                 self.leading.data(report, &mut events);
                 self.leading.rebalance(report, &mut events);
-                self.leading.history(report, &mut events);
-                self.leading.metaloggers(report, &mut events);
+                self.leading.warnings(report, &mut events);
             }
             None => self.leading = LeaderChanges::default(),
         }
@@ -146,24 +142,20 @@ impl LeaderChanges {
         }
     }
 
-    fn metaloggers(&mut self, report: &LeaderReport, events: &mut Vec<LogEvent>) {
-        let before = std::mem::take(&mut self.metaloggers);
-        for warning in metaloggers::warnings(report) {
-            let key = (warning.trouble, warning.metalogger);
+    fn warnings(&mut self, report: &LeaderReport, events: &mut Vec<LogEvent>) {
+        let before = std::mem::take(&mut self.warnings);
+        let mut note = |kind: &'static str, metalogger: String, text: String| {
+            let key = (kind, metalogger);
             if !before.contains(&key) {
-                events.push(LogEvent::new(Warning, warning.trouble.name(), warning.text));
+                events.push(LogEvent::new(Warning, kind, text));
             }
-            self.metaloggers.insert(key);
-        }
-    }
-
-    fn history(&mut self, report: &LeaderReport, events: &mut Vec<LogEvent>) {
-        let before = std::mem::take(&mut self.history);
+            self.warnings.insert(key);
+        };
         for warning in history::warnings(report) {
-            self.history.insert(warning.kind);
-            if !before.contains(warning.kind) {
-                events.push(LogEvent::new(Warning, warning.kind, warning.text));
-            }
+            note(warning.kind, String::new(), warning.text);
+        }
+        for warning in metaloggers::warnings(report) {
+            note(warning.trouble.name(), warning.metalogger, warning.text);
         }
     }
 
