@@ -166,13 +166,11 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             config.metadata.clone(),
         ));
         compaction::start(&env, &config, compaction as u32);
-        let server = serve(env.handle(), config);
-        match &data {
-            Some(data) => data_directory::serve(&env, data, server).await,
-            None => {
-                data_directory::serve_with_marker(&env, path.with_file_name("chunk-running"), server).await
-            }
-        }
+        let marker = match &data {
+            Some(data) => data.join(data_directory::RUNNING),
+            None => path.with_file_name("chunk-running"),
+        };
+        data_directory::serve(&env, marker, serve(env.handle(), config)).await
     });
     locks.release_all();
     result

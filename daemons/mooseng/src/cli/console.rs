@@ -17,7 +17,7 @@ use super::process::{
 use super::reload::{LOG_FORMAT, LOG_LEVEL, Reloader};
 use super::settings;
 use crate::settings::{RoleSettings, Section, SettingKey, key};
-use certificate::{Certifier, https};
+use certificate::{Certifier, Receiver, https};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use futures::future::join;
 use mooseng_api::http::{self, Https};
@@ -154,7 +154,7 @@ fn certifier(settings: &RoleSettings, saved: PathBuf) -> Result<(Certifier, Vec<
 
 async fn certify(settings: &RoleSettings, file: PathBuf) -> Result<(), CliError> {
     let (mut certifier, servers) = certifier(settings, file)?;
-    certifier.supply(&RealEnv::without_disk()?, &servers).await;
+    certifier.keep(&RealEnv::without_disk()?, Receiver::Group(&servers)).await;
     Ok(())
 }
 
@@ -198,7 +198,7 @@ async fn serve(settings: &RoleSettings) -> Result<(), CliError> {
             LogLevel::Info,
             format!("the console is at {url}; `mooseng token create console` prints a link"),
         );
-        join(console.serve(pages, reports), certifier.keep(&env, &console)).await;
+        join(console.serve(pages, reports), certifier.keep(&env, Receiver::Console(&console))).await;
         Ok::<_, CliError>(())
     })
     .await;

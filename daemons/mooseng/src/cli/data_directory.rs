@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 pub(super) const CREATE: &str = "create";
 /// Exists while a server runs, and after it has crashed.
-const RUNNING: &str = "running";
+pub(super) const RUNNING: &str = "running";
 
 /// It is no setting, so that it cannot stay in a file.
 pub(super) fn create_argument() -> Arg {
@@ -67,17 +67,8 @@ impl Drop for RunningMarker {
     }
 }
 
-/// Runs a server until a stop signal, and warns if its last run has ended without one. `env` has locked `data`.
+/// Runs a server until a stop signal, and warns if its last run has ended without one. The file at `path` shows that.
 pub(super) async fn serve<X: Display>(
-    env: &RealEnv,
-    data: &Path,
-    server: impl Future<Output = Result<(), X>>,
-) -> Result<(), CliError> {
-    serve_with_marker(env, data.join(RUNNING), server).await
-}
-
-/// Like [`serve`], with the file that shows a crash at `path`.
-pub(super) async fn serve_with_marker<X: Display>(
     env: &RealEnv,
     path: PathBuf,
     server: impl Future<Output = Result<(), X>>,

@@ -187,7 +187,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             config.address,
             data.display()
         ));
-        data_directory::serve(&env, &data, server::run(env.handle(), config)).await
+        data_directory::serve(&env, data.join(data_directory::RUNNING), server::run(env.handle(), config))
+            .await
     })
 }
 

@@ -32,7 +32,7 @@ pub(super) fn log_level(settings: &RoleSettings) -> Result<LogLevel, SettingsErr
     settings.get(LOG_LEVEL.name)
 }
 
-fn listen(kind: SignalKind) -> Result<Signal, CliError> {
+pub(super) fn listen(kind: SignalKind) -> Result<Signal, CliError> {
     signal(kind).map_err(|error| CliError::Other(format!("signal handler: {error}")))
 }
 

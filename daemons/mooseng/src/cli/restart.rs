@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::Command;
 use std::time::Duration;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind};
 use tokio::task::spawn_blocking;
 
 /// Max time for the tasks to close their sockets. `exec` and `exit` do that only after every disk write has ended.
@@ -25,8 +25,7 @@ pub(super) fn run_server(
 ) -> Result<(), CliError> {
     let (runtime, program) = (runtime()?, program()?);
     let is_permitted = runtime.block_on(async {
-        let signals = signal(SignalKind::user_defined2());
-        let signals = signals.map_err(|error| CliError::Other(format!("signal handler: {error}")))?;
+        let signals = super::reload::listen(SignalKind::user_defined2())?;
         tokio::spawn(request_on_signal(signals, restart.clone(), program.clone()));
         match select(pin!(main), pin!(restart.permitted())).await {
             Either::Left((result, _)) => result.map(|()| false),

@@ -22,7 +22,12 @@ async fn discover(
     timeout: Duration,
 ) -> Result<ClusterId, CliError> {
     let (address, found) = ask(env, servers, ChannelConfig::default(), timeout).await?;
-    check(&address, found, expected)
+    match expected {
+        Some(expected) if expected != found => Err(CliError::Other(format!(
+            "cluster: {address} belongs to {found}, expected {expected}; specify that cluster's servers"
+        ))),
+        _ => Ok(found),
+    }
 }
 
 async fn ask(
@@ -72,13 +77,4 @@ pub(in crate::cli) async fn rediscover(
     // Another cluster has replaced the saved one.
     let _ = std::fs::remove_file(path);
     Ok((found, MemberList::default()))
-}
-
-fn check(address: &Address, found: ClusterId, expected: Option<ClusterId>) -> Result<ClusterId, CliError> {
-    match expected {
-        Some(expected) if expected != found => Err(CliError::Other(format!(
-            "cluster: {address} belongs to {found}, expected {expected}; specify that cluster's servers"
-        ))),
-        _ => Ok(found),
-    }
 }

@@ -34,7 +34,7 @@ pub(super) fn https(env: &RealEnv, settings: &RoleSettings) -> Result<Https, Set
 }
 
 pub(super) struct Certifier {
-    /// An operator's credential, or a console's that [`Self::supply`] keeps renewed.
+    /// An operator's credential, or a console's that another process keeps renewed.
     source: PathBuf,
     /// With this copy, the console also starts without a quorum.
     saved: PathBuf,
@@ -46,9 +46,10 @@ pub(super) struct Certifier {
 
 /// Who gets the certificates.
 #[derive(Clone, Copy)]
-enum Receiver<'a> {
+pub(super) enum Receiver<'a> {
     Console(&'a Console),
-    /// The group of the saved file. These are the metadata servers.
+    /// The group of the saved file, for a console that may not read an operator's credential. These are the metadata
+    /// servers.
     Group(&'a [Address]),
 }
 
@@ -79,16 +80,8 @@ impl Certifier {
         }
     }
 
-    pub(super) async fn keep(&mut self, env: &RealEnv, console: &Console) {
-        self.repeat(env, Receiver::Console(console)).await;
-    }
-
-    /// Keeps the saved file renewed, for a console that may not read an operator's credential.
-    pub(super) async fn supply(&mut self, env: &RealEnv, servers: &[Address]) {
-        self.repeat(env, Receiver::Group(servers)).await;
-    }
-
-    async fn repeat(&mut self, env: &RealEnv, receiver: Receiver<'_>) {
+    /// Renews the certificate whenever that is due. Never returns.
+    pub(super) async fn keep(&mut self, env: &RealEnv, receiver: Receiver<'_>) {
         loop {
             self.check(env, receiver).await;
             sleep(PAUSE).await;
