@@ -481,6 +481,14 @@ impl Cluster {
         ProcessSpec { name, ..self.spec(program, &format!("{role}-{}", server.0), arguments) }
     }
 
+    /// The arguments with which a console, a metalogger or a gateway runs for this cluster, until this process exits.
+    fn service_arguments(&self, role: &str, principal: &Principal) -> Vec<OsString> {
+        let parent = std::process::id().to_string();
+        let words =
+            ["server", role, "--metadata", &self.addresses(), "--parent", &parent].map(OsString::from);
+        words.into_iter().chain(self.credential_flag(principal)).collect()
+    }
+
     /// A required process, whose log has its name.
     fn spec(&self, program: &Path, name: &str, arguments: Vec<OsString>) -> ProcessSpec {
         let log = Some(self.data.join(format!("{name}.log")));

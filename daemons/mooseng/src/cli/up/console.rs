@@ -53,13 +53,9 @@ pub(super) async fn print_link(env: &RealEnv, servers: Vec<Address>) {
 
 impl Cluster {
     pub(super) fn console_spec(&self, program: &Path) -> Option<ProcessSpec> {
-        let parent = std::process::id().to_string();
-        let mut arguments = Vec::from(
-            ["server", "console", "--metadata", &self.addresses(), "--parent", &parent].map(OsString::from),
-        );
+        let mut arguments = self.service_arguments("console", &credentials::operator());
         arguments.extend(self.console.as_ref()?.iter().map(OsString::from));
         arguments.extend(["--data".into(), self.data.join("console").into()]);
-        arguments.extend(self.credential_flag(&credentials::operator()));
         if let Some(mount) = self.mount.as_ref().and_then(|mount| mount.path().to_str()) {
             arguments.push(format!("--bench-directory={mount}").into());
         }

@@ -4,7 +4,6 @@ use super::Cluster;
 use super::supervisor::ProcessSpec;
 use crate::settings::{SWITCH, SettingKey, key};
 use mooseng_core::identity::Principal;
-use std::ffi::OsString;
 use std::path::Path;
 
 pub(super) const METALOGGER: SettingKey =
@@ -16,12 +15,8 @@ pub(super) fn principal() -> Principal {
 
 impl Cluster {
     pub(super) fn metalogger_spec(&self, program: &Path) -> Option<ProcessSpec> {
-        let servers = self.addresses();
-        let parent = std::process::id().to_string();
-        let fixed = ["server", "metalogger", "--metadata", &servers, "--parent", &parent];
-        let mut arguments = Vec::from(fixed.map(OsString::from));
+        let mut arguments = self.service_arguments("metalogger", &principal());
         arguments.extend(["--data".into(), self.data.join("metalogger").into()]);
-        arguments.extend(self.credential_flag(&principal()));
         self.has_metalogger
             .then(|| ProcessSpec { optional: true, ..self.spec(program, "metalogger", arguments) })
     }

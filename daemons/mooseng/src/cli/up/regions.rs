@@ -156,23 +156,9 @@ impl Region {
     fn process_specs(&self, routes: &str) -> Result<Vec<ProcessSpec>, CliError> {
         let mut specs = self.cluster.process_specs()?;
         let program = specs[0].program.clone();
-        let parent = std::process::id().to_string();
-        let servers = self.cluster.addresses();
         for Gateway { principal, address } in &self.gateways {
-            let flags = [
-                "server",
-                "gateway",
-                "--listen",
-                address.as_str(),
-                "--metadata",
-                &servers,
-                "--via",
-                routes,
-                "--parent",
-                &parent,
-            ];
-            let mut arguments = Vec::from(flags.map(OsString::from));
-            arguments.extend(self.cluster.credential_flag(principal));
+            let mut arguments = self.cluster.service_arguments("gateway", principal);
+            arguments.extend(["--listen", address.as_str(), "--via", routes].map(OsString::from));
             let spec = self.cluster.spec(&program, &format!("gateway-{}", principal.name()), arguments);
             specs.push(ProcessSpec { name: format!("gateway {}", principal.name()), ..spec });
         }
