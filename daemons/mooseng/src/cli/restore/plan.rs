@@ -114,9 +114,10 @@ pub(in crate::cli) async fn check_space(
 }
 
 pub(in crate::cli) fn describe(plan: &Regrouped, matches: &ArgMatches) -> Result<(), CliError> {
+    let description = Description::of(plan);
     match matches.get_flag("json") {
-        true => print_json(&Description::of(plan)),
-        false => lines(plan).iter().try_for_each(print_line),
+        true => print_json(&description),
+        false => lines(&description, &plan.relinked.found).iter().try_for_each(print_line),
     }
 }
 
@@ -125,74 +126,36 @@ pub(in crate::cli) fn advise(line: &str, matches: &ArgMatches) -> Result<(), Cli
     if matches.get_flag("json") { Ok(()) } else { print_line(line) }
 }
 
-fn inodes(plan: &Regrouped) -> u64 {
-    plan.states.iter().map(State::inodes_count).sum::<usize>() as u64
-}
-
-/// Includes those that have expired since the root group's copy, because the lost history may have renewed them.
-fn credentials(plan: &Regrouped) -> Vec<String> {
-    let valid = plan.states[0].valid_credentials(plan.used[0].time);
-    valid.into_iter().map(|credential| credential.principal).collect()
-}
-
-/// The path of each export, by its name.
-fn exports(plan: &Regrouped) -> BTreeMap<String, String> {
-    let valid = plan.states[0].exports.records().iter().filter(|(_, record)| record.revoked.is_none());
-    valid
-        .map(|(_, record)| &record.export)
-        .map(|export| (export.name().to_owned(), path_text(&export.path)))
-        .collect()
-}
-
-/// The slices whose key version is destroyed in all copies.
-fn keyless_slices(plan: &Regrouped) -> u64 {
-    let uses = Vec::from_iter(plan.states.iter().map(|state| state.key_use()));
-    let erased = plan.states[0].class_keys().report(&uses, true).erased.unwrap_or_default();
-    erased.slices - erased.held_slices
-}
-
-/// The path and the name of each.
-fn dropped_snapshots(plan: &Regrouped) -> impl Iterator<Item = [String; 2]> {
-    let text = path_text;
-    let requests = plan.dropped_snapshots.iter().map(|record| &record.request);
-    requests.map(move |request| [text(&request.path), text(request.name.as_bytes())])
-}
-
-fn lines(plan: &Regrouped) -> Vec<String> {
-    let Regrouped { states, used, missing_slots, relinked, .. } = plan;
-    let rows = used.iter().map(|copy| {
-        [copy.group.0.to_string(), copy.slots.to_string(), utc(copy.time), escaped(&copy.source)]
+/// Unlike the map of the description, `found` keeps the order of the directories.
+fn lines(plan: &Description, found: &[(String, usize)]) -> Vec<String> {
+    let rows = plan.copies.iter().map(|copy| {
+        [copy.group.to_string(), copy.slots.to_string(), copy.time.clone(), escaped(&copy.source)]
     });
     let mut lines = table(["OLD GROUP", "SLOTS", "LAST CHANGE", "FROM"], rows);
-    lines.push(format!(
-        "result: {} in {}",
-        count(inodes(plan), "inode"),
-        count(states.len() as u64, "group")
-    ));
+    lines.push(format!("result: {} in {}", count(plan.inodes, "inode"), count(plan.groups as u64, "group")));
     for (number, noun, what) in [
-        (*missing_slots as u64, "slot", "given up"),
-        (keyless_slices(plan), "slice", "unreadable: their key is destroyed"),
+        (plan.missing_slots as u64, "slot", "given up"),
+        (plan.keyless_slices, "slice", "unreadable: their key is destroyed"),
         (plan.keys_of_other_masters, "key version", OTHER_MASTER_KEY),
-        (relinked.dropped_names, "name", "dropped"),
-        (relinked.corrected_inodes, "inode", "given another link count or parent"),
+        (plan.dropped_names, "name", "dropped"),
+        (plan.corrected_inodes, "inode", "given another link count or parent"),
     ] {
         lines.extend((number > 0).then(|| format!("  {} {what}", count(number, noun))));
     }
-    lines.extend(dropped_snapshots(plan).map(|[path, name]| {
-        format!("  snapshot {} of {} dropped: the copies lack a part of it", escaped(&name), escaped(&path))
+    lines.extend(plan.dropped_snapshots.iter().map(|DroppedSnapshot { path, name }| {
+        format!("  snapshot {} of {} dropped: the copies lack a part of it", escaped(name), escaped(path))
     }));
-    for (directory, inodes) in &relinked.found {
+    for (directory, inodes) in found {
         lines.push(format!("  {} put into /{directory}", count(*inodes as u64, "inode")));
     }
-    let credentials = credentials(plan);
-    if !credentials.is_empty() {
+    if !plan.valid_credentials.is_empty() {
         lines.push("these credentials become valid, until a chunk server reports a later revocation:".into());
-        lines.extend(credentials.chunks(6).map(|names| format!("  {}", names.join(" "))));
+        lines.extend(plan.valid_credentials.chunks(6).map(|names| format!("  {}", names.join(" "))));
     }
-    let exports = exports(plan);
-    if !exports.is_empty() {
+    if !plan.exports.is_empty() {
         lines.push("these exports are valid until a chunk server reports a later revocation:".into());
-        lines.extend(exports.iter().map(|(name, path)| format!("  {} {}", escaped(name), escaped(path))));
+        lines
+            .extend(plan.exports.iter().map(|(name, path)| format!("  {} {}", escaped(name), escaped(path))));
     }
     lines
 }
@@ -203,13 +166,16 @@ struct Description {
     groups: usize,
     inodes: u64,
     missing_slots: usize,
+    /// Their key version is destroyed in all copies.
     keyless_slices: u64,
     keys_of_other_masters: u64,
     dropped_names: u64,
     corrected_inodes: u64,
     dropped_snapshots: Vec<DroppedSnapshot>,
     found: BTreeMap<String, usize>,
+    /// Includes those that have expired since the root group's copy, because the lost history may have renewed them.
     valid_credentials: Vec<String>,
+    /// The path of each export, by its name.
     exports: BTreeMap<String, String>,
 }
 
@@ -221,26 +187,30 @@ impl Description {
             time: utc(copy.time),
             source: copy.source.clone(),
         });
+        let Regrouped { states, relinked, .. } = plan;
+        let root = &states[0];
+        let uses = Vec::from_iter(states.iter().map(|state| state.key_use()));
+        let erased = root.class_keys().report(&uses, true).erased.unwrap_or_default();
+        let dropped = plan.dropped_snapshots.iter().map(|record| DroppedSnapshot {
+            path: path_text(&record.request.path),
+            name: path_text(record.request.name.as_bytes()),
+        });
+        let credentials = root.valid_credentials(plan.used[0].time);
+        let exports = root.exports.records().iter().filter(|(_, record)| record.revoked.is_none());
+        let exports = exports.map(|(_, record)| &record.export);
         Self {
             copies: used.collect(),
-            groups: plan.states.len(),
-            inodes: inodes(plan),
+            groups: states.len(),
+            inodes: states.iter().map(State::inodes_count).sum::<usize>() as u64,
             missing_slots: plan.missing_slots,
-            keyless_slices: keyless_slices(plan),
+            keyless_slices: erased.slices - erased.held_slices,
             keys_of_other_masters: plan.keys_of_other_masters,
-            dropped_names: plan.relinked.dropped_names,
-            corrected_inodes: plan.relinked.corrected_inodes,
-            dropped_snapshots: dropped_snapshots(plan)
-                .map(|[path, name]| DroppedSnapshot { path, name })
-                .collect(),
-            found: plan
-                .relinked
-                .found
-                .iter()
-                .map(|(directory, inodes)| (format!("/{directory}"), *inodes))
-                .collect(),
-            valid_credentials: credentials(plan),
-            exports: exports(plan),
+            dropped_names: relinked.dropped_names,
+            corrected_inodes: relinked.corrected_inodes,
+            dropped_snapshots: dropped.collect(),
+            found: relinked.found.iter().map(|(name, inodes)| (format!("/{name}"), *inodes)).collect(),
+            valid_credentials: credentials.into_iter().map(|credential| credential.principal).collect(),
+            exports: exports.map(|export| (export.name().to_owned(), path_text(&export.path))).collect(),
         }
     }
 }
