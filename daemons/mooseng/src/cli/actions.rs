@@ -25,7 +25,12 @@ pub(super) fn command(action: &Entry) -> Command {
 }
 
 pub(super) fn json_flag() -> Arg {
-    Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print JSON")
+    flag("json", "Print JSON")
+}
+
+/// An option without a value.
+pub(super) fn flag(name: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
 }
 
 /// Replaces the parsers that must not look at this computer when the console runs them.

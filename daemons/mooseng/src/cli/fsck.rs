@@ -1,10 +1,11 @@
 //! `mooseng cluster fsck`: checks a running cluster, and prints the findings with their remedies.
 
+use super::actions::flag;
 use super::backup::leader_client;
 use super::client::{self, run_client};
 use super::failure::CliError;
 use super::output::{count, escaped, path_text, print_json, print_line};
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{ArgMatches, Command};
 use mooseng_core::time::WallTime;
 use mooseng_machine::calendar::utc;
 use mooseng_meta_server::fsck::{self, Finding, FsckReport};
@@ -12,7 +13,6 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 
 pub(super) fn command() -> Command {
-    let flag = |name: &'static str, help| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
     let command = Command::new("fsck")
         .about("Check the tree, the link counts and the data of a running cluster")
         .after_help("Exit codes: 0 CLEAN, 1 WARNING, 2 ERROR, 3 the check itself failed")

@@ -15,6 +15,7 @@ mod token;
 pub(crate) mod umount;
 pub(super) mod write_behind;
 
+use super::actions::flag;
 use super::credential::{self, CREDENTIAL, METADATA};
 use super::failure::CliError;
 use super::output::announce;
@@ -154,10 +155,10 @@ pub(super) fn command() -> Command {
         .required(true)
         .value_parser(value_parser!(PathBuf))
         .help("The directory to mount on");
-    let background = Arg::new("background")
-        .long("background")
-        .action(ArgAction::SetTrue)
-        .help("Run in the background once mounted and log to syslog or --log-file; stop with umount");
+    let background = flag(
+        "background",
+        "Run in the background once mounted and log to syslog or --log-file; stop with umount",
+    );
     let detached = Arg::new("detached").long("detached").action(ArgAction::SetTrue).hide(true);
     let command = Command::new("mount").about("Mount the file system, until Ctrl-C or umount");
     let command =

@@ -6,6 +6,7 @@ mod node;
 pub(super) mod old_cluster;
 pub(super) mod plan;
 
+use super::actions::flag;
 use super::data_directory::has_store;
 use super::failure::CliError;
 use super::process::{create_data_dir, run_main};
@@ -29,10 +30,7 @@ pub(super) fn command() -> Command {
             "Create a cluster's first metadata server from a backup or an archive, after all others are lost",
         )
         .after_help("All later changes are lost, and all mounts must be mounted again.")
-        .arg(plan::flag(
-            "force",
-            "Restore even if a program listens at the address of an old metadata server",
-        ));
+        .arg(flag("force", "Restore even if a program listens at the address of an old metadata server"));
     meta::SECTION.flags(archived::with_options(plan::with_options(command)))
 }
 

@@ -1,12 +1,13 @@
 //! `mooseng file watch`: prints the changes below a path, or runs a hook for them.
 
+use super::actions::flag;
 use super::client::{self, run_client};
 use super::failure::CliError;
 use super::output::print_bytes;
 use super::process::stop_signal;
 use super::{credential, renewal, settings};
 use crate::settings::{RoleSettings, Section, key};
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgMatches, Command, value_parser};
 use futures::future::{Either, select};
 use mooseng_admin::context::Admin;
 use mooseng_admin::path::NsPath;
@@ -41,14 +42,13 @@ pub(super) static SECTION: Section = Section {
 };
 
 pub(super) fn command() -> Command {
-    let switch = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
     let from = Arg::new("from").long("from").value_name("CURSOR");
     let command =
         Command::new("watch").about("Follow the changes below a path, or run a hook for them").args([
             Arg::new("top").value_name("PATH").value_parser(value_parser!(NsPath)).help("What to watch"),
             from.help("Begin after this cursor, or at `now` or `oldest`. Without a path, only move the name"),
-            switch("json").help("Print one JSON object for each event"),
-            switch("forget").help("End the name").conflicts_with("from"),
+            flag("json", "Print one JSON object for each event"),
+            flag("forget", "End the name").conflicts_with("from"),
         ]);
     let of_clients = client::connection_flags().into_iter().filter(|flag| flag.get_id() != "config");
     SECTION.flags(command).args(of_clients)

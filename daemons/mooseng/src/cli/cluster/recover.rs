@@ -1,6 +1,7 @@
 //! `mooseng cluster recover`: starts new groups from stopped metadata servers, after a group has lost most of its voters
 //! for good.
 
+use crate::cli::actions::flag;
 use crate::cli::backup::{FileTarget, name_file, print_info, read_info};
 use crate::cli::failure::CliError;
 use crate::cli::meta::{SECTION, journal_config};
@@ -35,7 +36,7 @@ pub(in crate::cli) fn command() -> Command {
     let save = save.conflicts_with_all(["file", "groups", "revoke", "allow-missing-slots", "dry-run"]);
     plan::with_options(SECTION.flags(Command::new("recover").about(about)).mut_args(hide_unused))
         .arg(save.help("Only write this server's replicas to a new file"))
-        .arg(plan::flag("yes", "Do not ask for confirmation"))
+        .arg(flag("yes", "Do not ask for confirmation"))
 }
 
 pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {

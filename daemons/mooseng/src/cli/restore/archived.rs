@@ -1,6 +1,7 @@
 //! `cluster restore --at` and `--latest`: takes the copies of the groups from the archive of a metalogger.
 
 use super::plan;
+use crate::cli::actions::flag;
 use crate::cli::failure::CliError;
 use crate::cli::output::{escaped, human_duration};
 use crate::cli::{archive, backup};
@@ -19,12 +20,12 @@ pub(super) fn with_options(command: Command) -> Command {
         .arg(Arg::new("at").long("at").value_name("TIME").help(
             "Restore the archive's last point up to this time in UTC, such as 14:05 or 2027-03-01T14:05:30",
         ))
-        .arg(plan::flag("latest", "Restore all that the archive has"))
+        .arg(flag("latest", "Restore all that the archive has"))
         .group(ArgGroup::new("archive").args(["at", "latest"]))
         .arg(generation.value_parser(value_parser!(u64)).help(
             "Use the archive's history from before a restore; `mooseng backup show` has the numbers",
         ))
-        .arg(plan::flag("allow-damage", "Give up the changes after a damaged file of the archive").requires("latest"))
+        .arg(flag("allow-damage", "Give up the changes after a damaged file of the archive").requires("latest"))
         .mut_arg("file", |file| {
             file.required(true).help(
                 "Files of `mooseng backup create` or `mooseng cluster recover --save`; with --at or --latest, the data \

@@ -1,5 +1,6 @@
 //! What `restore` and `cluster recover` share: they build the new groups from files, and describe the result.
 
+use crate::cli::actions::flag;
 use crate::cli::backup;
 use crate::cli::failure::CliError;
 use crate::cli::output::{count, escaped, human_size, path_text, print_json, print_line, table};
@@ -25,10 +26,6 @@ use tokio::net::TcpStream;
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 const OTHER_MASTER_KEY: &str = "from before or after a `security ca rotate`; unless master.key has the key of that time, their data are LOST";
 pub(in crate::cli) const NEXT_STEPS: &str = "next: start this server and then the others, mount again, check your files, and run `mooseng cluster confirm`";
-
-pub(in crate::cli) fn flag(name: &'static str, help: &'static str) -> Arg {
-    Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
-}
 
 pub(in crate::cli) fn with_options(command: Command) -> Command {
     let files = Arg::new("file").value_name("FILE").num_args(1..).value_parser(value_parser!(PathBuf));
