@@ -202,17 +202,12 @@ async fn list(namespace: &Namespace, path: &NsPath, long: bool, json: bool) -> R
     loop {
         let (entries, end) = namespace.page(path, directory, cookie).await?;
         for entry in &entries {
-            let attr = if long || json {
-                let query = Query::GetAttr { inode: entry.inode };
-                // The entry may have been removed since it was listed.
-                match namespace.query(path, query).await {
-                    Err(AdminError::Refused { refusal: Refusal::Stale | Refusal::NotFound, .. }) => {
-                        continue;
-                    }
-                    answer => Some(attr_of(answer?)?),
-                }
-            } else {
-                None
+            let query = Query::GetAttr { inode: entry.inode };
+            let answer = if long || json { Some(namespace.query(path, query).await) } else { None };
+            let attr = match answer.transpose() {
+                // The entry was removed since it was listed.
+                Err(AdminError::Refused { refusal: Refusal::Stale | Refusal::NotFound, .. }) => continue,
+                answer => answer?.map(attr_of).transpose()?,
             };
             print_line(show::entry(entry, attr.as_ref(), &classes, json))?;
         }

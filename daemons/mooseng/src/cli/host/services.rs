@@ -42,13 +42,9 @@ pub(in crate::cli) fn uses_systemd(files: &HostFiles) -> bool {
 
 /// The processes that the host's files describe.
 fn roles(files: &HostFiles, config: &HostConfig) -> Vec<&'static str> {
-    config
-        .has_metadata
-        .then_some("meta")
-        .into_iter()
-        .chain(files.has_console().then_some("console"))
-        .chain(files.chunk_settings().exists().then_some("chunk"))
-        .collect()
+    let has_chunk_server = files.chunk_settings().exists();
+    let all = [("meta", config.has_metadata), ("console", files.has_console()), ("chunk", has_chunk_server)];
+    all.into_iter().filter_map(|(role, is_present)| is_present.then_some(role)).collect()
 }
 
 fn systemctl(arguments: &[&str], roles: &[&str]) -> Result<(), CliError> {
