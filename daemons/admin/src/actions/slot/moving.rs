@@ -36,9 +36,7 @@ pub struct Moved {
     records: u64,
     pause_us_max: u64,
     /// The slots that cannot move, with the reasons.
-    #[serde(serialize_with = "serialize_staying")]
-    #[schema(value_type = Vec<StayingSlot>)]
-    pub staying: BTreeMap<u32, String>,
+    pub staying: Vec<StayingSlot>,
 }
 
 impl Mover {
@@ -104,10 +102,14 @@ impl Mover {
             moved.slots.extend(
                 arrived.map(|(slot, _)| slot).filter(|slot| foreign.contains(slot)).chain(reply.moved),
             );
-            moved.staying.extend(reply.staying.into_iter().map(|staying| (staying.slot, staying.reason)));
+            for staying in reply.staying {
+                owners.remove(&staying.slot);
+                moved.staying.push(StayingSlot { slot: staying.slot, reason: staying.reason });
+            }
+            moved.staying.sort_by_key(|staying| staying.slot);
             (moved.records, moved.pause_us_max) =
                 (moved.records + reply.records, moved.pause_us_max.max(reply.pause_us));
-            owners.retain(|slot, _| !moved.slots.contains(slot) && !moved.staying.contains_key(slot));
+            owners.retain(|slot, _| !moved.slots.contains(slot));
             if owners.len() < before {
                 progress_at = self.env.clock().now();
                 sleep(&self.env, Duration::from_micros(reply.pause_us) * REST_FACTOR).await;
@@ -126,15 +128,7 @@ impl Mover {
 #[derive(Clone, Serialize, ToSchema)]
 pub struct StayingSlot {
     slot: u32,
-    reason: String,
-}
-
-fn serialize_staying<S: serde::Serializer>(
-    staying: &BTreeMap<u32, String>,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    serializer
-        .collect_seq(staying.iter().map(|(slot, reason)| StayingSlot { slot: *slot, reason: reason.clone() }))
+    pub reason: String,
 }
 
 impl Moved {
@@ -148,7 +142,9 @@ impl Moved {
             1 => format!("moved 1 slot to group {target}; changes paused for {pause_ms} ms"),
             count => format!("moved {count} slots to group {target}; the longest pause was {pause_ms} ms"),
         }];
-        lines.extend(staying.iter().map(|(slot, reason)| format!("slot {slot} stays: {reason}")));
+        lines.extend(
+            staying.iter().map(|StayingSlot { slot, reason }| format!("slot {slot} stays: {reason}")),
+        );
         let problem = (!staying.is_empty()).then(|| format!("{} of the slots cannot move", staying.len()));
         Outcome::new(self, lines).failing(1, problem)
     }

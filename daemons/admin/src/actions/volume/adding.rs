@@ -132,7 +132,7 @@ async fn move_slot(own: &RegionSession, volume: VolumeId, group: u64) -> Result<
     }
     let slots = BTreeSet::from([u32::from(volume.slot().get())]);
     let problem = match Mover::new(&own.namespace.admin).move_all(slots, group).await {
-        Ok(moved) => moved.staying.into_values().next(),
+        Ok(moved) => moved.staying.into_iter().next().map(|staying| staying.reason),
         Err(error) => Some(error.to_string()),
     };
     problem.map_or(Ok(()), Err)
