@@ -53,11 +53,6 @@ impl LocalAuthority {
     }
 
     /// Returns the path of the principal's credential. Issues one if it is missing, damaged, or older than 30 days.
-    pub fn ensure(&self, principal: &Principal) -> Result<PathBuf, CredentialError> {
-        self.ensure_named(principal, &Self::file_name(principal))
-    }
-
-    /// Like [`Self::ensure`], under another file name.
     pub fn ensure_named(&self, principal: &Principal, name: &str) -> Result<PathBuf, CredentialError> {
         self.ensure_at(principal, name, BootClock.wall())
     }

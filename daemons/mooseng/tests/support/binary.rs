@@ -21,7 +21,9 @@ pub(crate) fn credential(principal: &str) -> PathBuf {
     let lock = std::fs::OpenOptions::new().read(true).open(CREDENTIALS).expect("open");
     lock.lock().expect("flock");
     let authority = LocalAuthority::open(Path::new(CREDENTIALS), ClusterId(7)).expect("a CA");
-    let path = authority.ensure(&principal.parse().expect("a principal")).expect("a credential");
+    let principal = principal.parse().expect("a principal");
+    let path =
+        authority.ensure_named(&principal, &LocalAuthority::file_name(&principal)).expect("a credential");
     // A child that another thread is starting may hold a copy of the descriptor.
     lock.unlock().expect("flock");
     path
