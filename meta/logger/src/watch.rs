@@ -13,6 +13,7 @@ use mooseng_core::event::Event as LogLine;
 use mooseng_core::plant;
 use mooseng_net::proto::feed::ReadEventsRequest;
 use quiet::Quiet;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 /// A named cursor passes unwanted events about this often, so that its hook does not seem to lag.
@@ -103,10 +104,8 @@ async fn follow_from(
         let events = quiet.take(events, reply.cursor, !reply.has_more, env.clock().now());
         let mut runs = events.chunks(EVENTS_MAX).peekable();
         while let Some(run) = runs.next() {
-            match deliver(env, source, options, program, run).await {
-                Delivery::Done => {}
-                Delivery::Closed => return Ok(None),
-                Delivery::Skipped(cursor) => return Ok(Some(cursor)),
+            if let ControlFlow::Break(moved) = deliver(env, source, options, program, run).await {
+                return Ok(moved);
             }
             if let Some(name) = &options.name
                 && let Some(cursor) = &run[run.len() - 1].cursor
@@ -154,28 +153,22 @@ pub fn check_from(from: &str) -> Result<(), String> {
     if [NOW, OLDEST].contains(&from) { Ok(()) } else { from.parse::<Cursor>().map(drop) }
 }
 
-enum Delivery {
-    Done,
-    Closed,
-    /// An operator has moved the name to this cursor.
-    Skipped(String),
-}
-
-/// Repeats a run until it succeeds.
+/// Repeats a run until it succeeds. Breaks if the program is closed, or with the cursor to which an operator has moved
+/// the name.
 async fn deliver(
     env: &Env,
     source: &mut Source,
     options: &WatchOptions,
     program: &mut dyn Program,
     events: &[Event],
-) -> Delivery {
+) -> ControlFlow<Option<String>> {
     let mut pause = options.pause;
     loop {
         let late = || Outcome::Failed(format!("has not ended within {:?}", options.timeout));
         let outcome = timeout(env, options.timeout, program.run(events)).await;
         match outcome.unwrap_or_else(|_| plant!("hook-timeout-skips-events", late(), Outcome::Done)) {
-            Outcome::Done => return Delivery::Done,
-            Outcome::Closed => return Delivery::Closed,
+            Outcome::Done => return ControlFlow::Continue(()),
+            Outcome::Closed => return ControlFlow::Break(None),
             Outcome::Failed(why) => {
                 env.note(LogLine::Note(format!(
                     "the program {why}; it gets the same events again in {pause:?}"
@@ -186,7 +179,7 @@ async fn deliver(
         if let Some(name) = &options.name
             && let Some(cursor) = source.moved_cursor(name).await
         {
-            return Delivery::Skipped(cursor);
+            return ControlFlow::Break(Some(cursor));
         }
         pause = (pause * 2).min(options.pause * PAUSE_FACTOR_MAX);
     }

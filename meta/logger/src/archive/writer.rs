@@ -13,20 +13,12 @@ use std::time::Duration;
 /// A new log has this name until its first frame is durable.
 const NEXT_LOG: &str = "archive/log.new";
 
-enum Stage {
-    Open {
-        file: Arc<dyn File>,
-        since: Instant,
-    },
-    /// The log has its `End`, but maybe not its final name.
-    Ended,
-}
-
 pub struct Writer {
     env: Env,
     bytes_max: u64,
     age_max: Duration,
-    stage: Stage,
+    /// The open log, and since when. `None` if the log has its `End`, but maybe not its final name.
+    open: Option<(Arc<dyn File>, Instant)>,
     end: Mark,
     /// A failed write or a crash may have left bytes after `end`.
     has_remains: bool,
@@ -47,7 +39,7 @@ impl Writer {
             env: env.clone(),
             bytes_max: config.log_bytes_max,
             age_max: config.log_age_max,
-            stage: Stage::Ended,
+            open: None,
             end: Mark { log: last, offset: 0 },
             has_remains: false,
             progress: Progress::default(),
@@ -82,7 +74,7 @@ impl Writer {
             }
             self.has_remains = decoded.tail == Tail::Torn;
             if !is_ended(&decoded) {
-                self.stage = Stage::Open { file: log.file, since: self.env.clock().now() };
+                self.open = Some((log.file, self.env.clock().now()));
             }
         }
         Ok(())
@@ -105,7 +97,7 @@ impl Writer {
     /// Stores all records or none.
     pub async fn append(&mut self, records: &[Record]) -> Result<(), DiskError> {
         assert!(!records.is_empty() && !records.contains(&Record::End));
-        let may_grow = matches!(&self.stage, Stage::Open { since, .. }
+        let may_grow = matches!(&self.open, Some((_, since))
             if self.end.offset < self.bytes_max && self.env.clock().now().since(*since) < self.age_max);
         if !may_grow {
             self.begin_log().await?;
@@ -116,14 +108,14 @@ impl Writer {
     /// The number for a backup that begins now. The logs from that number on get all later records.
     pub async fn number_for_backup(&mut self) -> Result<u64, ArchiveError> {
         let is_taken = Listing::read(&self.env).await?.backups.contains(&self.end.log);
-        if is_taken || matches!(self.stage, Stage::Ended) {
+        if is_taken || self.open.is_none() {
             self.begin_log().await?;
         }
         Ok(self.end.log)
     }
 
     async fn write(&mut self, records: &[Record]) -> Result<(), DiskError> {
-        let Stage::Open { file, .. } = &self.stage else { unreachable!("the caller has begun a log") };
+        let Some((file, _)) = &self.open else { unreachable!("the caller has begun a log") };
         if std::mem::replace(&mut self.has_remains, true) {
             file.set_len(self.end.offset).await?;
             file.sync().await?;
@@ -141,9 +133,9 @@ impl Writer {
     }
 
     async fn begin_log(&mut self) -> Result<(), DiskError> {
-        if matches!(self.stage, Stage::Open { .. }) {
+        if self.open.is_some() {
             self.write(&[Record::End]).await?;
-            self.stage = Stage::Ended;
+            self.open = None;
         }
         let disk = self.env.disk();
         let log = self.end.log;
@@ -159,7 +151,7 @@ impl Writer {
         file.write_durably(0, bytes.into()).await?;
         disk.rename(NEXT_LOG, &FileKind::OpenLog.path(end.log)).await?;
         disk.sync_dir(DIRECTORY).await?;
-        self.stage = Stage::Open { file, since: self.env.clock().now() };
+        self.open = Some((file, self.env.clock().now()));
         self.end = end;
         self.has_remains = false;
         Ok(())
