@@ -102,8 +102,7 @@ pub(super) fn next_piece(
 
 /// A line for events that the search cannot read.
 pub(super) fn gap(time: WallTime, reason: &str) -> String {
-    let event = Event::new(String::new(), time, EventOp::Gap);
-    Event { path: Some(b"/".to_vec()), detail: Some(reason.to_owned()), ..event }.to_json()
+    Event::gap(String::new(), time, reason).to_json()
 }
 
 #[cfg(test)]

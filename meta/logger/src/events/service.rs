@@ -6,7 +6,7 @@ use super::names::check_name;
 use super::reading::Next;
 use super::round::parse_end;
 use super::store::EventStore;
-use crate::feed::event::{Event, EventOp};
+use crate::feed::event::Event;
 use bytes::Bytes;
 use mooseng_core::env::timeout_at;
 use mooseng_core::time::WallTime;
@@ -78,13 +78,7 @@ fn select(
 
 /// A gap that only this consumer has. No log entry caused it, so its ID is empty.
 fn gap(resume: Cursor, now: WallTime, reason: &str) -> String {
-    let event = Event {
-        cursor: Some(resume.to_string()),
-        path: Some(b"/".to_vec()),
-        detail: Some(reason.to_owned()),
-        ..Event::new(String::new(), now, EventOp::Gap)
-    };
-    event.to_json()
+    Event { cursor: Some(resume.to_string()), ..Event::gap(String::new(), now, reason) }.to_json()
 }
 
 fn invalid(field: &str, why: String) -> Status {

@@ -1,6 +1,6 @@
 //! Derives the lines of each entry, and knows which entries have their lines already. Pure.
 
-use super::event::{Event, EventOp};
+use super::event::Event;
 use super::logs::{Logs, Positions, Step};
 use super::names::Names;
 use super::round::Round;
@@ -50,11 +50,11 @@ impl Feed {
     }
 
     /// Gives up the entries between the stored positions and the backup.
-    pub(super) fn add_gap(&mut self, since: WallTime, time: WallTime, reason: String) {
+    pub(super) fn add_gap(&mut self, since: WallTime, time: WallTime, reason: &str) {
         self.is_resuming = false;
         let entries = self.positions().values().fold(0, |sum: u64, index| sum.wrapping_add(*index));
-        let gap = Event::new(format!("{}.0.{entries}.0", self.generation), time, EventOp::Gap);
-        self.round.add(Event { path: Some(b"/".to_vec()), since: Some(since), detail: Some(reason), ..gap });
+        let gap = Event::gap(format!("{}.0.{entries}.0", self.generation), time, reason);
+        self.round.add(Event { since: Some(since), ..gap });
     }
 
     pub(super) fn is_resuming(&self) -> bool {

@@ -166,7 +166,7 @@ impl Driver {
         if self.stored.as_ref().is_some_and(|stored| stored.covers(backup)) {
             probe!("the feed resumes");
         } else {
-            feed.add_gap(self.complete_until, backup.time(), self.reason.clone());
+            feed.add_gap(self.complete_until, backup.time(), &self.reason);
             self.store_round(backup, &mut feed).await;
         }
         Ok(feed)

@@ -98,6 +98,15 @@ impl Event {
         Self { id, time, op, ..Self::default() }
     }
 
+    /// A gap in the whole tree.
+    pub(crate) fn gap(id: String, time: WallTime, reason: &str) -> Self {
+        Self {
+            path: Some(b"/".to_vec()),
+            detail: Some(reason.to_owned()),
+            ..Self::new(id, time, EventOp::Gap)
+        }
+    }
+
     /// Is `path` or `from` at or below `top`? A gap also concerns the paths below its own.
     pub fn is_below(&self, top: &[u8]) -> bool {
         let is_covered =
