@@ -41,11 +41,6 @@ impl GroupReplay {
         Self { state, position, hashes }
     }
 
-    /// Starts a group that was added to the cluster. `None` until `root` has applied its creation.
-    pub fn of_new_group(root: &State, group: GroupId) -> Option<Self> {
-        root.first_state(group).map(Self::new)
-    }
-
     pub fn state(&self) -> &State {
         &self.state
     }

@@ -92,13 +92,13 @@ async fn replay_to_end(
     generation: u64,
     ends: Option<playback::Positions>,
 ) -> Result<(Playback, Vec<String>), RestoreError> {
-    let mut errors = Vec::new();
+    let mut failure = None;
     let mut newest = None;
     for backup in backups.iter().rev().filter(|backup| backup.info.generation == generation) {
         let mut playback = match Playback::open(env, backup, ends.clone()).await {
             Ok(playback) => playback,
             Err(error) => {
-                errors.push(error);
+                failure.get_or_insert(error);
                 continue;
             }
         };
@@ -116,5 +116,5 @@ async fn replay_to_end(
         };
         newest = newest.or(Some((playback, vec![defect])));
     }
-    newest.ok_or_else(|| errors.into_iter().next().unwrap_or(RestoreError::NoGeneration(generation)))
+    newest.ok_or(failure.unwrap_or(RestoreError::NoGeneration(generation)))
 }

@@ -93,7 +93,7 @@ async fn follow_from(
     loop {
         let wait = quiet.next_release().map_or(WAIT_MAX, |due| due.since(env.clock().now()).min(WAIT_MAX));
         let request = ReadEventsRequest {
-            cursor: quiet.position().to_owned(),
+            cursor: quiet.position.clone(),
             path: options.filter.path.clone().into(),
             operations: operations.clone(),
             wait_ms: wait.as_nanos().div_ceil(1_000_000) as u32,

@@ -146,8 +146,7 @@ impl<O: FreeSpace> BackupTarget for Download<'_, O> {
     }
 
     async fn sync(&mut self) -> Result<(), BackupError> {
-        let synced = self.file.sync().await;
-        synced.map_err(|error| self.fail(error))
+        self.file.sync().await.map_err(|error| self.fail(error))
     }
 
     /// Without a hold nothing follows this step, so [`take_backup`] can take it later.

@@ -63,13 +63,8 @@ impl Audit for EventStore {
         let since = request.since;
         let head = self.head().cursor;
         let mut position = match request.after.parse::<Cursor>() {
-            _ if request.after.is_empty() => {
-                if is_backward {
-                    head.offset
-                } else {
-                    0
-                }
-            }
+            _ if request.after.is_empty() && is_backward => head.offset,
+            _ if request.after.is_empty() => 0,
             Ok(after) if after.feed == head.feed => after.offset,
             _ => return Err(Status::invalid("after: is not from this metalogger; begin the search again")),
         };

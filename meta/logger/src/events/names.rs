@@ -67,8 +67,7 @@ impl EventStore {
             let remedy = "end one with `mooseng file watch --name NAME --forget`";
             return Err(Status::invalid(format!("name: there are {NAMES_MAX} already; {remedy}")));
         }
-        loop {
-            let Err(error) = changed.save(&self.env).await else { break };
+        while let Err(error) = changed.save(&self.env).await {
             if !matches!(error, DiskError::NoSpace { .. }) || self.give_way().await != Ok(true) {
                 return Err(Status::unavailable(error.to_string()));
             }

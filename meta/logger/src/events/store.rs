@@ -143,14 +143,9 @@ impl EventStore {
         let (bytes, head) = before.next_round(lines, positions, clock.time());
         let next = EventFile::new(before.cursor.offset, head.time);
         let file = loop {
-            match self.write(&mut writer, &next, &bytes).await {
-                Ok(file) => break file,
-                Err(error @ DiskError::NoSpace { .. }) => {
-                    if !self.remove_oldest().await? {
-                        return Err(error);
-                    }
-                }
-                Err(error) => return Err(error),
+            let written = self.write(&mut writer, &next, &bytes).await;
+            if !matches!(written, Err(DiskError::NoSpace { .. })) || !self.remove_oldest().await? {
+                break written?;
             }
         };
         let mut synced = self.synced.lock();

@@ -31,7 +31,7 @@ pub(super) struct Feed {
     /// The entries up to these have their lines in the store.
     stored: Positions,
     /// No group goes beyond `stored` until all have reached it. Otherwise a path could contradict the stored lines.
-    is_resuming: bool,
+    pub(super) is_resuming: bool,
     principals: BTreeMap<PrincipalId, String>,
 }
 
@@ -55,10 +55,6 @@ impl Feed {
         let entries = self.positions().values().fold(0, |sum: u64, index| sum.wrapping_add(*index));
         let gap = Event::gap(format!("{}.0.{entries}.0", self.generation), time, reason);
         self.round.add(Event { since: Some(since), ..gap });
-    }
-
-    pub(super) fn is_resuming(&self) -> bool {
-        self.is_resuming
     }
 
     /// The positions that the store has once it has the round.

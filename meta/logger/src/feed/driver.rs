@@ -127,12 +127,12 @@ impl Driver {
         self.context.report("feed", None);
         let mut source = Source { reader: Reader::new(backup), before_drops: None };
         let stop = loop {
-            if !feed.is_resuming() {
+            if !feed.is_resuming {
                 self.context.notes.resolve(|inode| feed.names.path(inode));
             }
             let advanced;
             (feed, advanced) = env
-                .compute(feed.logs.queued_bytes(), move || {
+                .compute(feed.logs.queued_bytes, move || {
                     let advanced = feed.advance();
                     (feed, advanced)
                 })
@@ -149,7 +149,7 @@ impl Driver {
                 break stop;
             }
         };
-        if !feed.is_resuming() {
+        if !feed.is_resuming {
             self.complete_until = feed.time;
             self.store_round(backup, &mut feed).await;
         }
@@ -178,7 +178,7 @@ impl Driver {
         let end = context.status(|status| status.end);
         source.go_back_if_needed(feed);
         let record = source.reader.next(&context.env, Some(end)).await?;
-        self.set_behind(record.is_some() || feed.logs.queued_bytes() > 0);
+        self.set_behind(record.is_some() || feed.logs.queued_bytes > 0);
         match record {
             Some(Record::Entries { group, entries }) => feed.logs.push(group, entries),
             Some(Record::Removed(group)) => feed.logs.end(group),
@@ -200,7 +200,7 @@ impl Driver {
             let stored = self.stored.iter().flat_map(|stored| stored.groups.values().copied());
             !feed.positions().into_values().eq(stored)
         };
-        !feed.is_resuming()
+        !feed.is_resuming
             && (feed.round.is_full()
                 || (has_lines && age >= ROUND_PERIOD)
                 || (age >= limit!(POSITIONS_PERIOD, RETRY_PAUSE) && has_moved()))

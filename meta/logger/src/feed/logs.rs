@@ -43,7 +43,7 @@ struct Queue {
 pub(super) struct Logs {
     replays: BTreeMap<GroupId, GroupReplay>,
     queues: BTreeMap<GroupId, Queue>,
-    queued_bytes: usize,
+    pub(super) queued_bytes: usize,
     /// The removed groups whose entries are all applied.
     ended: BTreeSet<GroupId>,
     /// The standing intents whose transactions have committed. The coordinator may have forgotten that already.
@@ -92,10 +92,6 @@ impl Logs {
 
     pub(super) fn positions(&self) -> impl Iterator<Item = (GroupId, u64)> + '_ {
         self.replays.iter().map(|(group, replay)| (*group, replay.position()))
-    }
-
-    pub(super) fn queued_bytes(&self) -> usize {
-        self.queued_bytes
     }
 
     /// If so, the caller must note its place in the archive before it calls [`Self::push`].

@@ -120,9 +120,9 @@ impl Playback {
             {
                 continue;
             }
-            match GroupReplay::of_new_group(root, group) {
-                Some(replay) => {
-                    self.groups.insert(group, (replay, 0));
+            match root.first_state(group) {
+                Some(state) => {
+                    self.groups.insert(group, (GroupReplay::new(state), 0));
                     self.apply(group, &entries)?;
                 }
                 None => drop(self.early.insert(group, entries)),

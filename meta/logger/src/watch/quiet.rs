@@ -21,7 +21,7 @@ pub(super) struct Quiet {
     rest: Duration,
     filter: Filter,
     /// The cursor after all that was taken.
-    position: String,
+    pub(super) position: String,
     /// Each file's last `write`, in the feed's order.
     held: BTreeMap<u64, Held>,
     numbers: BTreeMap<InodeId, u64>,
@@ -56,10 +56,6 @@ impl Quiet {
             operations.extend([EventOp::Link, EventOp::Remove, EventOp::Rename]);
         }
         operations
-    }
-
-    pub(super) fn position(&self) -> &str {
-        &self.position
     }
 
     /// Where to begin again after all that was passed on.
@@ -200,7 +196,7 @@ mod tests {
 
     /// Takes lines such as `rename /in/b /in/a` about one file, and shows what passes with its cursor.
     fn take(quiet: &mut Quiet, second: u64, is_at_end: bool, lines: &[&str]) -> Vec<String> {
-        let mut position: usize = quiet.position().parse().unwrap();
+        let mut position: usize = quiet.position.parse().unwrap();
         let mut events = Vec::new();
         for line in lines {
             let words = Vec::from_iter(line.split(' '));
@@ -266,7 +262,7 @@ mod tests {
             let mut passed = take(quiet, 0, true, &[&["write /in/d/a"], changes].concat());
             passed.extend(take(quiet, 5, true, &[]));
             assert_eq!(passed, expected, "{changes:?}");
-            assert!(quiet.numbers.is_empty() && quiet.cursor() == quiet.position());
+            assert!(quiet.numbers.is_empty() && quiet.cursor() == quiet.position);
         }
     }
 }
