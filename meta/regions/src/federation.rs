@@ -8,6 +8,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+use crate::refuse_unless as require;
 use mooseng_core::id::RegionId;
 use mooseng_core::identity::Certificate;
 use mooseng_core::time::WallTime;
@@ -16,7 +17,7 @@ use mooseng_volume::{
     RegionEntry, RegionToken, TableEdit, VolumeError,
 };
 use std::collections::BTreeMap;
-use table::{AUTHORITIES_MAX, GATEWAYS_MAX, require, share_authority};
+use table::{AUTHORITIES_MAX, GATEWAYS_MAX, share_authority};
 
 const NO_PEER: &str = "region: must be another region of `mooseng region ls`";
 const TOKENS_MAX: usize = 256;
@@ -25,21 +26,12 @@ const ADVANCE_MAX: u64 = 1 << 24;
 
 /// Executes a command, which may be a repetition. An error changes nothing.
 pub fn apply(
-    federation: &mut Federation,
+    current: &mut Federation,
     time: WallTime,
     command: &FederationCommand,
 ) -> Result<(), VolumeError> {
-    let mut next = federation.clone();
-    execute(&mut next, time, command)?;
-    *federation = next;
-    Ok(())
-}
-
-fn execute(
-    federation: &mut Federation,
-    time: WallTime,
-    command: &FederationCommand,
-) -> Result<(), VolumeError> {
+    let mut next = current.clone();
+    let federation = &mut next;
     match command {
         FederationCommand::Init { name, contact } => init(federation, name, contact)?,
         FederationCommand::CreateToken { hash, expires } => {
@@ -83,6 +75,7 @@ fn execute(
         FederationCommand::AddGateway(entry) => add_gateway(federation, entry)?,
         FederationCommand::ForgetGateway(name) => drop(federation.gateways.remove(name)),
     }
+    *current = next;
     Ok(())
 }
 

@@ -14,7 +14,7 @@ mod tests;
 pub use log::Verdict;
 pub use member::Member;
 
-use mooseng_volume::{VolumeError, malformed};
+use mooseng_volume::{VolumeError, malformed, require as check};
 
 fn require(condition: bool, error: VolumeError) -> Result<(), VolumeError> {
     if condition { Ok(()) } else { Err(error) }
@@ -22,8 +22,4 @@ fn require(condition: bool, error: VolumeError) -> Result<(), VolumeError> {
 
 fn refuse_unless(condition: bool, reason: &str) -> Result<(), VolumeError> {
     if condition { Ok(()) } else { Err(VolumeError::Refused(reason.to_owned())) }
-}
-
-fn check(condition: bool, field: &str) -> Result<(), VolumeError> {
-    if condition { Ok(()) } else { Err(malformed(field)) }
 }

@@ -333,8 +333,7 @@ impl Member {
     pub fn unsent(&self, records: &dyn Records, source: &Vector, limit: usize) -> Vec<Change> {
         self.log
             .beyond(records, source)
-            .filter_map(|id| read_change(records, id))
-            .map(|(change, _)| change)
+            .filter_map(|id| Some(read_change(records, id)?.0))
             .take(limit)
             .collect()
     }

@@ -152,10 +152,9 @@ impl Member {
             "the volume has 16 members; remove one",
         )?;
         if self.roster.has_voter_in(peer.region) == peer.is_cache {
-            self.check_voters_may_change()
-        } else {
-            Ok(())
+            self.check_voters_may_change()?;
         }
+        Ok(())
     }
 
     fn is_valid_add(&self, id: MemberId, peer: &Peer) -> bool {
@@ -171,10 +170,9 @@ impl Member {
         refuse_unless(keeps_data, "this is the last full member; run `mooseng volume rm`")?;
         // A voter that never finishes joining must be removable. That restores the former voters, so majorities overlap.
         if self.roster.voters().any(|(other, _)| other == id) && self.term.added_voter != Some(id) {
-            self.check_voters_may_change()
-        } else {
-            Ok(())
+            self.check_voters_may_change()?;
         }
+        Ok(())
     }
 
     fn check_settings(&self, settings: &Settings) -> Result<(), VolumeError> {

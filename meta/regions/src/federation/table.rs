@@ -1,5 +1,6 @@
 //! Edits and limits of the federation table.
 
+use crate::refuse_unless as require;
 use mooseng_core::codec::Field;
 use mooseng_core::env::Address;
 use mooseng_core::id::{RegionId, SLOTS, VolumeId};
@@ -14,10 +15,6 @@ const ADDRESS_BYTES_MAX: usize = 300;
 const CONTACT_BYTES_MAX: usize = 64 << 10;
 /// A table must fit in one log entry.
 const TABLE_BYTES_MAX: usize = 384 << 10;
-
-pub(super) fn require(holds: bool, otherwise: &str) -> Result<(), VolumeError> {
-    if holds { Ok(()) } else { Err(VolumeError::Refused(otherwise.to_owned())) }
-}
 
 pub(super) fn edit(table: &mut FederationTable, edit: &TableEdit) -> Result<(), VolumeError> {
     match edit {
