@@ -123,11 +123,11 @@ impl Pass<'_> {
         self.alter_reasons(inode, |reasons| reasons.retain(|reason| !event.knew(reason.dot)))
     }
 
-    pub(crate) fn clear_conflicts(&mut self, inode: InodeId) -> Result<()> {
-        self.alter_reasons(inode, Vec::clear)
-    }
-
-    fn alter_reasons(&mut self, inode: InodeId, alter: impl FnOnce(&mut Vec<Reason>)) -> Result<()> {
+    pub(crate) fn alter_reasons(
+        &mut self,
+        inode: InodeId,
+        alter: impl FnOnce(&mut Vec<Reason>),
+    ) -> Result<()> {
         let key = Table::Conflicts.of(inode);
         let mut reasons = self.get::<Listed>(&key)?.map(|listed| listed.reasons).unwrap_or_default();
         let others = self.summary.conflicts.saturating_sub(u64::from(!reasons.is_empty()));

@@ -7,9 +7,7 @@ use crate::pass::Pass;
 use crate::table::Table;
 use crate::{Context, Result, malformed, require};
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_volume::{
-    Attribute, Effect, FileWrite, Node, Place, TreeEdit, Version, VolumeError, VolumeStore,
-};
+use mooseng_volume::{Attribute, Effect, Node, Place, TreeEdit, Version, VolumeError, VolumeStore};
 
 /// The tree shows the steps already. New tags come from the store's counter. The caller must `record` the change.
 pub fn describe(
@@ -48,7 +46,11 @@ impl Description<'_> {
             TreeEdit::Link { inode, place } if inode.kind() == IdKind::File => self.link(*inode, place)?,
             TreeEdit::Link { inode, place } => self.move_directory(*inode, place)?,
             TreeEdit::RemoveDirectory { directory, node } => self.remove_directory(*directory, node)?,
-            TreeEdit::Write(write) => self.write(write)?,
+            TreeEdit::Write(write) => {
+                let place = self.place_of(write.file)?;
+                let base = self.version_of(write.file);
+                self.effects.push(Effect::Write { write: write.clone(), base, place });
+            }
             TreeEdit::Set { inode, value, before } => self.set(*inode, value, before.clone()),
             TreeEdit::Undo { .. } | TreeEdit::Fork { .. } | TreeEdit::Alias { .. } => {
                 return Err(malformed("only a merge takes this step"));
@@ -148,13 +150,6 @@ impl Description<'_> {
         // The tree has lost it, and it may come back. Every other member takes the attributes from its own tree.
         self.pass.put(&Table::RemovedNodes.of(removed), node);
         self.pass.save_summary();
-        Ok(())
-    }
-
-    fn write(&mut self, write: &FileWrite) -> Result<()> {
-        let place = self.place_of(write.file)?;
-        let base = self.version_of(write.file);
-        self.effects.push(Effect::Write { write: write.clone(), base, place });
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! M6: a removed directory stays while anything is in it. A removal is void if its maker did not know of a change
 //! that moved the directory or put something into it.
 
+use crate::attributes::is_permissions;
 use crate::claims::Claim;
 use crate::conflict_list::Reason;
 use crate::forgetting::Due;
@@ -58,10 +59,9 @@ impl Directory {
 
 impl Pass<'_> {
     pub(crate) fn create_directory(&mut self, id: InodeId, node: &Node) {
-        let permissions = node.attributes.iter().find(|value| matches!(value, Attribute::Permissions { .. }));
         let directory = Directory {
             created: self.event.clone(),
-            first_permissions: permissions.cloned(),
+            first_permissions: node.attributes.iter().find(|value| is_permissions(value)).cloned(),
             ..Directory::default()
         };
         self.put(&Table::Directories.of(id), &directory);
@@ -144,13 +144,7 @@ impl Pass<'_> {
         let Some(claim) = claim_of(self.records(), id)? else { return Ok(()) };
         self.set_conflict(
             id,
-            Reason {
-                kind: ConflictKind::UndoneRemoval,
-                tag: id,
-                dot,
-                wanted: claim.place,
-                is_name_reused: false,
-            },
+            Reason { tag: id, dot, ..Reason::of(ConflictKind::UndoneRemoval, &claim) },
             true,
         )
     }
@@ -163,7 +157,7 @@ impl Pass<'_> {
         self.note_altered(id, directory.host)?;
         let emptied = if self.is_present(id)? { None } else { self.emptied_by(id, &directory)? };
         if emptied.is_some() {
-            self.clear_conflicts(id)?;
+            self.alter_reasons(id, Vec::clear)?;
         }
         if emptied == directory.emptied {
             return Ok(());
