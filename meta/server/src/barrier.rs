@@ -11,7 +11,6 @@
 //! Each round waits for all replies to the one before. If no hash has changed, all groups had the states of their
 //! entries between the last two rounds. The comparison protects the result; the pause only lets it succeed.
 
-use crate::backup::BackupError;
 use crate::backup::service::{BackupService, pause, share};
 use crate::groups::{Leader, Leaders, Proto, question};
 use crate::snapshots::{Failure, Step, take_step};
@@ -167,7 +166,7 @@ impl Barrier<'_> {
             Ok(Some(Err(failure))) => failure.to_string(),
             _ => "no leader answered; see `mooseng status`".into(),
         };
-        Err(Failure::Delayed(BackupError(line).in_group(group).0))
+        Err(Failure::Delayed(line).in_group(group))
     }
 }
 

@@ -140,7 +140,11 @@ impl MetaServerConfig {
         if self.groups.is_empty() {
             return Err("groups: at least one group is required".into());
         }
-        self.check_groups()?;
+        if self.groups.len() > usize::from(SLOTS)
+            || self.groups.iter().zip(1..).any(|(group, number)| group.0 != number)
+        {
+            return Err(format!("groups: must be numbered in order from 1, up to {SLOTS}"));
+        }
         check_address(&self.address)?;
         self.advertise.as_ref().map_or(Ok(()), check_address)?;
         self.registry.check()?;
@@ -148,18 +152,9 @@ impl MetaServerConfig {
         self.files.check()?;
         self.driver.check()
     }
-
-    fn check_groups(&self) -> Result<(), String> {
-        if self.groups.len() > usize::from(SLOTS)
-            || self.groups.iter().zip(1..).any(|(group, number)| group.0 != number)
-        {
-            return Err(format!("groups: must be numbered in order from 1, up to {SLOTS}"));
-        }
-        Ok(())
-    }
 }
 
-fn check_address(address: &Address) -> Result<(), String> {
+pub(crate) fn check_address(address: &Address) -> Result<(), String> {
     if address.as_str().is_empty() || address.as_str().len() > ADDRESS_BYTES_MAX {
         return Err(format!("address: must have 1 to {ADDRESS_BYTES_MAX} bytes"));
     }

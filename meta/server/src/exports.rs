@@ -116,13 +116,16 @@ fn draw_principal(env: &Env, name: &str) -> Result<Principal, Status> {
         .map_err(|error| Status::invalid(error.to_string()))
 }
 
+pub(crate) fn check_path(path: &[u8]) -> Result<(), Status> {
+    if path.starts_with(b"/") && path.len() <= PATH_BYTES_MAX {
+        return Ok(());
+    }
+    Err(Status::invalid(format!("path: must start with / and have at most {PATH_BYTES_MAX} bytes")))
+}
+
 /// Finds the directory at an absolute path.
 async fn resolve(server: &MetaServer, state: &State, path: &Bytes) -> Result<InodeId, Status> {
-    if !path.starts_with(b"/") || path.len() > PATH_BYTES_MAX {
-        return Err(Status::invalid(format!(
-            "path: must start with / and have at most {PATH_BYTES_MAX} bytes"
-        )));
-    }
+    check_path(path)?;
     let refused =
         |refusal: Refusal| Status::invalid(format!("path: {refusal}; name a directory of the cluster"));
     let mut at = InodeId::ROOT;

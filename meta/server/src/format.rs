@@ -51,7 +51,7 @@ pub(super) async fn format_with(
     Journal::format(&env, disk::JOURNAL, &config.journal).await?;
     let members = Members::genesis(&config.voters);
     for (group, state) in states {
-        write_first_snapshot(&env, group, &members, state).await?;
+        write_first_snapshot(&env, group, GENESIS, &members, state).await?;
     }
     let (journal, _) = Journal::open(&env, disk::JOURNAL, config.journal).await?;
     for group in groups {
@@ -66,11 +66,13 @@ pub(super) async fn format_with(
 pub(super) async fn write_first_snapshot(
     env: &Env,
     group: GroupId,
+    (index, term): (u64, u64),
     members: &Members,
     state: State,
 ) -> Result<(), MetaServerError> {
     let directory = disk::group_directory(group);
     snapshot::open_directory(env, &directory).await?;
-    let (id, meta) = ((group, GENESIS.0, GENESIS.1), stream::encode_meta(state.hash(), members));
-    write_image(env, &directory, id, meta, state, CHUNK_BYTES).await.map(drop).map_err(MetaServerError)
+    let meta = stream::encode_meta(state.hash(), members);
+    let written = write_image(env, &directory, (group, index, term), meta, state, CHUNK_BYTES).await;
+    written.map(drop).map_err(MetaServerError)
 }

@@ -18,6 +18,7 @@ pub use findings::{Finding, FindingKind, Findings};
 pub use parts::{DamagedSlice, PartFault};
 
 use crate::backup::{BackupError, LeaderClient, STATE_COST_BYTES, open_images};
+use crate::maintenance::verify_request;
 use findings::FileSearch;
 use futures::stream::{self, StreamExt};
 use mooseng_core::env::Address;
@@ -29,7 +30,7 @@ use mooseng_meta_state::{CrossCheck, SlotSet, State, defects};
 use mooseng_net::convert;
 use mooseng_net::proto::admin::{AdminClient, ScrubReply, ScrubRequest};
 use mooseng_net::proto::backup::ImageInfo;
-use mooseng_net::proto::chunk::{ChunkClient, InventoryRequest, PartName, ReportBadRequest};
+use mooseng_net::proto::chunk::{ChunkClient, InventoryRequest, PartName};
 use parts::PartTable;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -283,13 +284,7 @@ impl PartCheck<'_> {
     /// Has a server read a part.
     async fn verify(&self, info: &SliceInfo, part: PartId, server: ServerId) -> Option<PartFault> {
         let Some(client) = self.client(server) else { return Some(PartFault::Unreachable(server)) };
-        let request = ReportBadRequest {
-            server: server.0,
-            slice: part.slice.raw(),
-            index: part.index.into(),
-            leaf: 0,
-            capability: 0,
-        };
+        let request = verify_request(part, server);
         let reply = self.leader.repeat(|deadline| client.report_bad(&request, deadline)).await;
         let fault =
             reply.map_or(Some(PartFault::Unreachable(server)), |reply| PartFault::of(&reply, info, server));

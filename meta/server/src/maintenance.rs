@@ -34,7 +34,7 @@ use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, ModeChange};
 use mooseng_net::convert::PARTS_MAX;
-use mooseng_net::proto::chunk::{ChunkClient, DeletePartsRequest, PartName, RebuildMark};
+use mooseng_net::proto::chunk::{ChunkClient, DeletePartsRequest, PartName, RebuildMark, ReportBadRequest};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -185,6 +185,12 @@ pub(super) async fn run(server: Arc<MetaServer>, group: GroupId) {
 
 pub(super) fn name(part: PartId) -> PartName {
     PartName { slice: part.slice.raw(), index: u32::from(part.index), incarnation: 0 }
+}
+
+/// Has a server read a part, and compare its checksums.
+pub(super) fn verify_request(part: PartId, server: ServerId) -> ReportBadRequest {
+    let index = part.index.into();
+    ReportBadRequest { server: server.0, slice: part.slice.raw(), index, leaf: 0, capability: 0 }
 }
 
 /// One round of maintenance, on a copy of the state.

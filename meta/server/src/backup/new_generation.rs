@@ -1,19 +1,18 @@
 //! Starts a new generation of the cluster on one server, from a backup or from the replicas of stopped servers.
 
 use super::next_journal::NextJournal;
-use crate::{MetaServerError, disk};
+use crate::MetaServerError;
+use crate::config::check_address;
+use crate::format::write_first_snapshot;
 use mooseng_core::env::{Address, Env};
 use mooseng_core::id::ClusterId;
 use mooseng_core::time::WallTime;
-use mooseng_meta_raft::driver::snapshots::write_image;
-use mooseng_meta_raft::members::ADDRESS_BYTES_MAX;
+use mooseng_meta_raft::Members;
 use mooseng_meta_raft::records::{GroupCheckpoint, encode_checkpoint};
-use mooseng_meta_raft::stream::CHUNK_BYTES;
-use mooseng_meta_raft::{Members, stream};
 use mooseng_meta_state::State;
 use mooseng_meta_state::backup::regroup::GroupCopy;
 use mooseng_net::proto::backup::ImageInfo;
-use mooseng_storage::{Identity, Role, StorageError, snapshot};
+use mooseng_storage::{Identity, Role, StorageError};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The new groups have logs of their own, so their terms start again.
@@ -67,21 +66,14 @@ pub struct FirstVoter {
 impl FirstVoter {
     /// Replaces the replicas of this stopped server. The last write takes effect, so a call can be interrupted.
     pub async fn replace_groups(&self, env: &Env, states: Vec<State>) -> Result<(), MetaServerError> {
-        if !(1..=ADDRESS_BYTES_MAX).contains(&self.address.as_str().len()) {
-            return Err(MetaServerError(format!("address: must have 1 to {ADDRESS_BYTES_MAX} bytes")));
-        }
+        check_address(&self.address).map_err(MetaServerError)?;
         let mut records = BTreeMap::new();
         for mut state in states {
             let replica = state.allocate_replica();
             let members = Members::genesis(&[(replica, self.identity.server, self.address.clone())]);
             let group = state.layout.group();
             let index = state.applied();
-            let directory = disk::group_directory(group);
-            snapshot::open_directory(env, &directory).await?;
-            let meta = stream::encode_meta(state.hash(), &members);
-            let written =
-                write_image(env, &directory, (group, index, FIRST_TERM), meta, state, CHUNK_BYTES).await;
-            written.map_err(MetaServerError)?;
+            write_first_snapshot(env, group, (index, FIRST_TERM), &members, state).await?;
             let checkpoint = GroupCheckpoint::first(group, replica, (index, FIRST_TERM), members);
             records.insert(group, vec![encode_checkpoint(&checkpoint)]);
         }

@@ -129,8 +129,7 @@ impl LayoutService {
     /// Could a group other than the root still need this server?
     pub(crate) async fn may_be_member(&self, server: ServerId) -> bool {
         let needs = |survey: GroupSurvey| {
-            survey.changing_voters
-                || survey.voters.iter().chain(&survey.learners).any(|one| one.server == server.0)
+            survey.changing_voters || dropping::has_member(&survey, |one| one.server == server.0)
         };
         let Ok(replies) = self.ask_all(Survey).await else { return true };
         replies.into_iter().any(|reply| needs(reply.0))

@@ -2,7 +2,7 @@
 //! [`mooseng_meta_maintenance::inventory`] chooses the servers and the slots, and evaluates the pages.
 
 use super::leadership::Leadership;
-use super::{BUSY_PAUSE, MaintenanceRound, name};
+use super::{BUSY_PAUSE, MaintenanceRound, name, verify_request};
 use mooseng_core::env::sleep;
 use mooseng_core::id::{PartId, ServerId, Slot};
 use mooseng_core::probe;
@@ -10,9 +10,7 @@ use mooseng_meta_maintenance::inventory::{self, Effort, InventoryPage, ListedPar
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_net::convert::{self, PARTS_MAX};
-use mooseng_net::proto::chunk::{
-    InventoryReply, InventoryRequest, PartEntry, PartOutcome, ReportBadRequest, SummarizeRequest,
-};
+use mooseng_net::proto::chunk::{InventoryReply, InventoryRequest, PartEntry, PartOutcome, SummarizeRequest};
 use mooseng_net::proto::metadata::TenantLimit;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -184,15 +182,8 @@ impl MaintenanceRound<'_> {
 
     /// Asks a server to read and verify a part.
     pub(super) async fn verify_part(&self, part: PartId, server: ServerId) -> Option<PartOutcome> {
-        let request = ReportBadRequest {
-            server: server.0,
-            slice: part.slice.raw(),
-            index: u32::from(part.index),
-            leaf: 0,
-            capability: 0,
-        };
-        let deadline = self.deadline(server);
-        let reply = self.client(server)?.report_bad(&request, deadline).await.ok()?;
+        let request = verify_request(part, server);
+        let reply = self.client(server)?.report_bad(&request, self.deadline(server)).await.ok()?;
         Some(match reply.outcome() {
             PartOutcome::Done if inventory::has_wrong_content(&self.state, part, &reply.content_id) => {
                 PartOutcome::Damaged

@@ -56,7 +56,7 @@ impl Failure {
         }
     }
 
-    pub(super) fn in_group(self, group: GroupId) -> Self {
+    pub(crate) fn in_group(self, group: GroupId) -> Self {
         match self {
             Self::Delayed(why) => Self::Delayed(format!("group {}: {why}", group.0)),
             other => other,

@@ -9,7 +9,6 @@ use crate::groups::{Leader, Leaders, question};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use mooseng_core::env::timeout;
-use mooseng_core::export::PATH_BYTES_MAX;
 use mooseng_core::history::{Snapshot, SnapshotNumber};
 use mooseng_core::id::{GroupId, IdKind, InodeId};
 use mooseng_core::namespace::Name;
@@ -46,11 +45,7 @@ pub(crate) struct HistoryService {
 
 /// The path in the form that the catalog has, and its names.
 pub(super) fn parse_path(path: &[u8]) -> Result<(Bytes, Vec<Name>), Status> {
-    if !path.starts_with(b"/") || path.len() > PATH_BYTES_MAX {
-        return Err(Status::invalid(format!(
-            "path: must start with / and have at most {PATH_BYTES_MAX} bytes"
-        )));
-    }
+    crate::exports::check_path(path)?;
     let parts = Vec::from_iter(path.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b".")));
     let names = parts.iter().map(|part| Name::new(part.to_vec())).collect::<Result<_, _>>();
     let names = names.map_err(|_| Status::invalid("path: use no `..`, and no name of over 255 bytes"))?;

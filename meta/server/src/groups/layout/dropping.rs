@@ -62,7 +62,7 @@ pub(crate) async fn was_dropped(env: &Env, group: GroupId) -> Result<bool, DiskE
     Ok(open_if_exists(env, &format!("{}/{MARKER}", group_directory(group))).await?.is_some())
 }
 
-fn has_member(survey: &GroupSurvey, is_meant: impl Fn(&SurveyedVoter) -> bool) -> bool {
+pub(super) fn has_member(survey: &GroupSurvey, is_meant: impl Fn(&SurveyedVoter) -> bool) -> bool {
     survey.voters.iter().chain(&survey.learners).any(is_meant)
 }
 

@@ -78,14 +78,13 @@ pub(crate) async fn first_start(
     let (env, (root_replica, _, root)) = (&server.env, server.root_replica_with(group).await);
     let was_dropped =
         dropping::was_dropped(env, group).await.inspect_err(|error| env.halt(error.to_string())).ok()?;
-    let may_found = !was_dropped;
-    let first = may_found.then(|| root.first_replica(group, (server.identity.server, root_replica)));
+    let first = (!was_dropped).then(|| root.first_replica(group, (server.identity.server, root_replica)));
     let Some((replica, members, state)) = first.flatten() else {
         probe!("a server learns of a group that it must join");
         return Some(without_replica());
     };
     drop(root);
-    while let Err(error) = write_first_snapshot(env, group, &members, state.clone()).await {
+    while let Err(error) = write_first_snapshot(env, group, GENESIS, &members, state.clone()).await {
         env.note(Event::Note(format!("{group}: cannot create its replica yet: {error}")));
         sleep(env, RETRY_PAUSE).await;
     }
