@@ -138,10 +138,9 @@ impl Leaders {
         is_useful: impl Fn(&T) -> bool,
     ) -> Option<T> {
         let deadline = self.now() + CALL_TIMEOUT;
-        let mut calls = FuturesUnordered::new();
-        for server in servers {
-            calls.push(self.call_peer(server, deadline, &call));
-        }
+        let mut calls = FuturesUnordered::from_iter(
+            servers.into_iter().map(|server| self.call_peer(server, deadline, &call)),
+        );
         while let Some(result) = calls.next().await {
             if let Some(reply) = result.ok().filter(&is_useful) {
                 return Some(reply);

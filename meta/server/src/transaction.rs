@@ -95,10 +95,8 @@ impl MetaServer {
         let Ok(handle) = self.replicas.serving(receiver) else {
             return vec![Err(Denied::NotLeader(self.leader_hint(receiver))); letters.len()];
         };
-        let mut deliveries = Vec::with_capacity(letters.len());
-        for (sender, message) in letters {
-            deliveries.push(handle.deliver(sender, message));
-        }
+        let deliveries =
+            Vec::from_iter(letters.into_iter().map(|(sender, message)| handle.deliver(sender, message)));
         join_all(deliveries).await
     }
 

@@ -161,15 +161,10 @@ impl LeaderClient {
         let paused = self.run_barrier(BarrierRequest { backup, image: first.next.image }).await?;
         let others = paused[0].share.clone().unwrap_or_default().other_groups;
         let groups = [put_group(GroupId::ROOT)].into_iter().chain(others);
-        let mut images = Vec::new();
-        for (group, paused) in groups.zip(paused) {
-            images.push(ImageDownload::new(
-                Address::new(paused.server),
-                group,
-                paused.image.unwrap_or_default(),
-            ));
-        }
-        Ok(images)
+        let images = groups.zip(paused).map(|(group, paused)| {
+            ImageDownload::new(Address::new(paused.server), group, paused.image.unwrap_or_default())
+        });
+        Ok(images.collect())
     }
 
     /// The result begins with the root group.
@@ -269,7 +264,7 @@ impl LeaderClient {
                 }
                 Err(error) => error,
             };
-            let Some(miss) = Miss::of(&error) else { return Err(failed(&server, &error)) };
+            let Some(miss) = Miss::of(&error) else { return Err(BackupError(format!("{server}: {error}"))) };
             if let Miss::NotLeader(Some(leader)) = &miss {
                 self.channels.to(leader).offer_relay(&server);
             }
@@ -281,8 +276,4 @@ impl LeaderClient {
             }
         }
     }
-}
-
-fn failed(server: &Address, error: &CallError) -> BackupError {
-    BackupError(format!("{server}: {error}"))
 }

@@ -91,11 +91,10 @@ impl Leaders {
         let group = GroupId(asked.group);
         let deadline = self.now() + timeout;
         let call = |client: GroupsClient, deadline| async move { client.ask_leader(asked, deadline).await };
-        let mut calls = FuturesUnordered::new();
         let reported = self.leader_of(group).and_then(|_| self.reported_servers(group));
-        for server in reported.unwrap_or_else(|| self.config.members.get()) {
-            calls.push(self.call_peer(server, deadline, &call));
-        }
+        let servers = reported.unwrap_or_else(|| self.config.members.get()).into_iter();
+        let mut calls =
+            FuturesUnordered::from_iter(servers.map(|server| self.call_peer(server, deadline, &call)));
         while let Some(result) = calls.next().await {
             match result {
                 Ok(reply) => return Ok(reply),

@@ -109,10 +109,8 @@ impl MaintenanceRound<'_> {
         for directory in candidates.directories().filter(|directory| !self.state.layout.owns(*directory)) {
             questions.entry(self.state.layout.owner_of(directory)).or_default().push(directory);
         }
-        let mut calls = Vec::new();
-        for (group, directories) in questions {
-            calls.push(self.server.ask(group, FindEmptyTrash { directories }));
-        }
+        let ask = |(group, directories)| self.server.ask(group, FindEmptyTrash { directories });
+        let calls = Vec::from_iter(questions.into_iter().map(ask));
         let remote = join_all(calls).await.into_iter().flatten().flatten();
         remote
             .chain(candidates.directories().filter(|directory| self.state.has_empty_trash(*directory)))

@@ -78,10 +78,8 @@ impl Locations {
             return Ok(());
         }
         probe!("a map has a slice of another group");
-        let mut calls = Vec::new();
-        for (lender, question) in questions {
-            calls.push(self.ask_lender(lender, question));
-        }
+        let calls =
+            Vec::from_iter(questions.into_iter().map(|(lender, asked)| self.ask_lender(lender, asked)));
         for Proto(info) in try_join_all(calls).await?.into_iter().flatten() {
             slices.push(convert::slice_info("located", info)?);
         }

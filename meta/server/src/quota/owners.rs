@@ -73,12 +73,10 @@ impl Quotas {
         let end = self.now() + LIST_WAIT_MAX;
         loop {
             let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
-            let mut calls = Vec::new();
-            for group in groups_of(&root) {
-                if group != GroupId::ROOT {
-                    calls.push(self.call_leader(group, ListOwners { first }));
-                }
-            }
+            let mut others = groups_of(&root);
+            others.retain(|group| *group != GroupId::ROOT);
+            let calls =
+                Vec::from_iter(others.into_iter().map(|group| self.call_leader(group, ListOwners { first })));
             let mut pages = join_all(calls).await;
             pages.insert(0, Some(root.owner_page(first, OWNERS_MAX)));
             let (owners, is_whole) = join_pages(pages.into_iter().flatten(), OWNERS_MAX);

@@ -81,17 +81,17 @@ impl SlotMovesService {
         }
         let begin = SlotCommand::Begin { target, slots: batch.slots.iter().copied().collect() };
         let (Reply::Done, index) = handle.propose(begin.into()).await? else { return Err(busy()) };
-        let (id, registered) = (MoveId { source, index }, BTreeSet::new());
+
         let sender = Sender {
             moves: self,
             handle,
-            id,
+            id: MoveId { source, index },
             target,
             batch,
             staged: SlotRecords::default(),
             hash: 0,
             pieces: 0,
-            registered,
+            registered: BTreeSet::new(),
             timeout_min: Duration::ZERO,
         };
         let paused = Box::pin(sender.run()).await;

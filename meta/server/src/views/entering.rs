@@ -74,10 +74,9 @@ impl ViewReader {
         snapshots.retain(|snapshot| {
             directory.kind() == IdKind::Directory && snapshot.root.volume() == directory.volume()
         });
-        let mut past = Vec::new();
-        for snapshot in &snapshots {
-            past.push(Ascent::new(View::Snapshot(snapshot.number), directory, snapshot.root));
-        }
+        let to_root =
+            |snapshot: &Snapshot| Ascent::new(View::Snapshot(snapshot.number), directory, snapshot.root);
+        let mut past = Vec::from_iter(snapshots.iter().map(to_root));
         self.finish_ascents(state, user, &mut past).await?;
         let mut roots = BTreeMap::new();
         let mut entered = Vec::new();
