@@ -35,7 +35,7 @@ impl MasterKeyFile for KeyFile {
 fn found(testbed: &mut Testbed) -> (MasterKey, HostCommand) {
     let founded = testbed.sim.run_process(node(1), Duration::from_secs(30), |env| async move {
         let mut founding =
-            Founding::new(&env, StateConfig::default(), CertificateConfig::default()).expect("a cluster");
+            Founding::new(&env, StateConfig::default(), CertificateConfig::default(), 1).expect("a cluster");
         let host = NewHost { name: "one".into(), rack: "a".into(), address: "one".into(), number: None };
         let address = Address::new(format!("{}:9421", name(1)));
         let (number, _) = founding.add_host(&host, Some(address)).expect("a host");

@@ -186,7 +186,7 @@ fn found(host: &Host, keys: &TempDir) -> String {
     runtime().block_on(async {
         let env = RealEnv::start(&host.data()).expect("an Env");
         let mut founding =
-            Founding::new(&env, StateConfig::default(), CertificateConfig::default()).expect("a cluster");
+            Founding::new(&env, StateConfig::default(), CertificateConfig::default(), 1).expect("a cluster");
         let address = host.address.as_str();
         let new = NewHost { name: "first".into(), rack: "".into(), address: address.into(), number: None };
         let (number, own) = founding.add_host(&new, Some(Address::new(address))).expect("a host");

@@ -418,7 +418,7 @@ fn old_certificates_are_renewed_without_a_restart() {
     let began = support::runtime().block_on(async {
         let env = RealEnv::start(&data).expect("an Env");
         let mut founding =
-            Founding::new(&env, Default::default(), CertificateConfig::default()).expect("a CA");
+            Founding::new(&env, Default::default(), CertificateConfig::default(), 1).expect("a CA");
         let host = NewHost {
             name: "old".into(),
             rack: "a".into(),

@@ -45,17 +45,8 @@ impl From<HostRefusal> for MetaServerError {
 }
 
 impl Founding {
-    /// Draws the cluster's ID, its master key and its CA.
+    /// Draws the cluster's ID, its master key and its CA. It has 1 to 4,096 `groups`.
     pub fn new(
-        env: &Env,
-        state: StateConfig,
-        certificates: CertificateConfig,
-    ) -> Result<Self, MetaServerError> {
-        Self::of_groups(env, state, certificates, 1)
-    }
-
-    /// Like [`Self::new`], for 1 to 4,096 groups.
-    pub fn of_groups(
         env: &Env,
         state: StateConfig,
         certificates: CertificateConfig,

@@ -108,7 +108,7 @@ async fn found(
     plan.check_free(false)?;
     files.write(FOUNDING, "")?;
     new_store::begin(data)?;
-    let mut founding = Founding::new(env, StateConfig::default(), CertificateConfig::default())?;
+    let mut founding = Founding::new(env, StateConfig::default(), CertificateConfig::default(), 1)?;
     if encrypts {
         founding.encrypt()?;
     }

@@ -12,7 +12,7 @@ use mooseng_storage::JournalConfig;
 
 impl Cluster {
     pub(super) async fn found(&self, groups: u16) -> Result<ClusterId, CliError> {
-        let mut founding = Founding::of_groups(
+        let mut founding = Founding::new(
             &RealEnv::without_disk()?.handle(),
             StateConfig::default(),
             CertificateConfig::default(),

@@ -96,7 +96,7 @@ impl HostsRun<'_, '_> {
         let StateConfig { root_retention, trash_age_min, .. } = servers::state_config(self.cluster.plan);
         let state = StateConfig { root_retention, trash_age_min, ..StateConfig::default() };
         let found = move |env: Env| async move {
-            let mut founding = Founding::new(&env, state, CERTIFICATES)?;
+            let mut founding = Founding::new(&env, state, CERTIFICATES, 1)?;
             founding.cluster = CLUSTER;
             founding.encrypt()?;
             let (number, principal) = founding.add_host(&description, Some(address))?;
