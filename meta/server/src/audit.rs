@@ -53,49 +53,7 @@ impl Notes {
         self.ring.lock().push(note);
         let _ = self.changed.lock().try_send(());
     }
-}
 
-fn encode_counter(next: u64) -> Bytes {
-    let number = next.to_le_bytes();
-    [&number[..], &crc32c(&number).to_le_bytes()].concat().into()
-}
-
-async fn read_counter(env: &Env) -> Option<u64> {
-    let file = env.disk().open(COUNTER_FILE, OpenMode::Existing).await.ok()?;
-    let bytes = file.read_at(0, 12).await.ok()?;
-    let next = u64::from_le_bytes(*bytes.first_chunk()?);
-    (encode_counter(next) == bytes && next < u64::MAX / 2).then_some(next)
-}
-
-async fn keep_counter(env: Env, ring: Arc<Mutex<NoteRing>>, mut changes: mpsc::Receiver<()>) {
-    while changes.next().await.is_some() {
-        let next = ring.lock().next();
-        // After a failure, the next restart only reports too small a loss.
-        let _ = write_counter(&env, next).await;
-        sleep(&env, COUNTER_PAUSE).await;
-    }
-}
-
-async fn write_counter(env: &Env, next: u64) -> Result<(), DiskError> {
-    let file = match env.disk().open(COUNTER_FILE, OpenMode::Existing).await {
-        Err(DiskError::NotFound { .. }) => env.disk().open(COUNTER_FILE, OpenMode::New).await?,
-        opened => opened?,
-    };
-    file.write_at(0, encode_counter(next)).await
-}
-
-/// The start of each note about a call.
-fn note_of(call: &Call, kind: NoteKind, action: &str) -> AuditNote {
-    AuditNote {
-        kind: kind.into(),
-        principal: call.who.as_ref().map(|who| who.principal.to_string()).unwrap_or_default(),
-        peer: call.peer.to_string(),
-        action: action.to_owned(),
-        ..AuditNote::default()
-    }
-}
-
-impl Notes {
     fn note(&self, note: AuditNote) {
         self.push(AuditNote { time: self.env.clock().wall().0, ..note });
     }
@@ -153,5 +111,45 @@ impl Notes {
                 ..note_of(call, NoteKind::Call, "Metadata.OpenSession")
             });
         }
+    }
+}
+
+fn encode_counter(next: u64) -> Bytes {
+    let number = next.to_le_bytes();
+    [&number[..], &crc32c(&number).to_le_bytes()].concat().into()
+}
+
+async fn read_counter(env: &Env) -> Option<u64> {
+    let file = env.disk().open(COUNTER_FILE, OpenMode::Existing).await.ok()?;
+    let bytes = file.read_at(0, 12).await.ok()?;
+    let next = u64::from_le_bytes(*bytes.first_chunk()?);
+    (encode_counter(next) == bytes && next < u64::MAX / 2).then_some(next)
+}
+
+async fn keep_counter(env: Env, ring: Arc<Mutex<NoteRing>>, mut changes: mpsc::Receiver<()>) {
+    while changes.next().await.is_some() {
+        let next = ring.lock().next();
+        // After a failure, the next restart only reports too small a loss.
+        let _ = write_counter(&env, next).await;
+        sleep(&env, COUNTER_PAUSE).await;
+    }
+}
+
+async fn write_counter(env: &Env, next: u64) -> Result<(), DiskError> {
+    let file = match env.disk().open(COUNTER_FILE, OpenMode::Existing).await {
+        Err(DiskError::NotFound { .. }) => env.disk().open(COUNTER_FILE, OpenMode::New).await?,
+        opened => opened?,
+    };
+    file.write_at(0, encode_counter(next)).await
+}
+
+/// The start of each note about a call.
+fn note_of(call: &Call, kind: NoteKind, action: &str) -> AuditNote {
+    AuditNote {
+        kind: kind.into(),
+        principal: call.who.as_ref().map(|who| who.principal.to_string()).unwrap_or_default(),
+        peer: call.peer.to_string(),
+        action: action.to_owned(),
+        ..AuditNote::default()
     }
 }

@@ -7,12 +7,14 @@ mod heartbeats;
 pub(crate) use across_groups::Follow;
 pub(crate) use drain::{CheckRetirement, FindDamage};
 
+use super::exports::{no_export, requester};
 use crate::MetaServer;
 use crate::groups::Leaders;
-
-use super::exports::{no_export, requester};
+use mooseng_core::capability::PrincipalId;
 use mooseng_core::env::Body;
 use mooseng_core::extent::{CompactionJob, EXTENT_BYTES};
+use mooseng_core::id::{GroupId, SessionId};
+use mooseng_core::identity::Role;
 use mooseng_meta_maintenance::disk_lists::statuses;
 use mooseng_meta_maintenance::repair::forget_lost;
 use mooseng_meta_maintenance::workers::BACKLOG_LIFETIME;
@@ -20,12 +22,7 @@ use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_service::exports::Gate;
 use mooseng_meta_state::State;
-
-use mooseng_core::capability::PrincipalId;
-
-use mooseng_core::id::{GroupId, SessionId};
-use mooseng_core::identity::Role;
-use mooseng_net::convert::{self};
+use mooseng_net::convert;
 use mooseng_net::proto::cluster::{
     ChunkServersReply, ChunkServersRequest, NextJobReply, NextJobRequest, SlicesStatus,
 };

@@ -177,25 +177,24 @@ pub(super) async fn check_snapshot_formats(
     for group in &server.groups {
         let directory = group_directory(*group);
         for index in snapshot::list(env, &directory).await.unwrap_or_default() {
-            match SnapshotReader::open(env, &directory, index).await {
+            let reader = match SnapshotReader::open(env, &directory, index).await {
                 Err(error @ StorageError::Refused { .. }) => return Err(error.into()),
-                Err(_) => {}
-                Ok((reader, _)) => {
-                    let start = reader.read_at(0, stream::FRAME_BYTES + image::PREFIX_BYTES).await;
-                    let start = start.unwrap_or_default();
-                    if let Some(level) = start.get(stream::FRAME_BYTES..).and_then(image::level) {
-                        let subject = format!("{directory}: snapshot {index}");
-                        server.process.levels.check(subject, level).map_err(MetaServerError)?;
-                    }
-                    let format = start.get(stream::FRAME_BYTES..).and_then(image::unsupported_format);
-                    if let Some(format) = format {
-                        return Err(MetaServerError(format!(
-                            "{directory}: the image in snapshot {index} has format version {format}, and this \
-                             program knows {}; {VERSION_REMEDY}",
-                            image::FORMAT
-                        )));
-                    }
-                }
+                Err(_) => continue,
+                Ok((reader, _)) => reader,
+            };
+            let start =
+                reader.read_at(0, stream::FRAME_BYTES + image::PREFIX_BYTES).await.unwrap_or_default();
+            let Some(prefix) = start.get(stream::FRAME_BYTES..) else { continue };
+            if let Some(level) = image::level(prefix) {
+                let subject = format!("{directory}: snapshot {index}");
+                server.process.levels.check(subject, level).map_err(MetaServerError)?;
+            }
+            if let Some(format) = image::unsupported_format(prefix) {
+                return Err(MetaServerError(format!(
+                    "{directory}: the image in snapshot {index} has format version {format}, and this \
+                     program knows {}; {VERSION_REMEDY}",
+                    image::FORMAT
+                )));
             }
         }
     }

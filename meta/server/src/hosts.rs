@@ -162,7 +162,7 @@ impl Hosts for HostsService {
         }
         let mut reply = JoinReply {
             cluster: self.identity.cluster.0,
-            authority: signer.authority().0.clone(),
+            authority: signer.authority.certificate.0.clone(),
             other_authority: state.authorities().unwrap_or_default().other,
             members: member_addresses(&view),
             host: number.0,
@@ -183,7 +183,7 @@ impl Hosts for HostsService {
         reply.certificate = signer.sign(host.principal(number), request.request)?;
         if host.metadata {
             reply.meta_certificate = signer.sign(Principal::meta(number), request.meta_request)?;
-            reply.master_key = Bytes::copy_from_slice(&signer.master_key().0);
+            reply.master_key = Bytes::copy_from_slice(&signer.master_key.0);
             reply.stored_master_keys = self.master_keys().iter().flat_map(|key| key.0).collect();
         }
         Ok(reply)
@@ -202,12 +202,11 @@ impl Hosts for HostsService {
         let command = HostCommand::AddDisk { host, name: request.name.into() };
         let signer = self.signer(&view, &state).await?;
         let server = self.commit_hosts(command).await?;
-        let certificate =
-            signer.sign(Principal::chunk(mooseng_meta_state::hosts::chunk_process(host)), request.request)?;
+        let certificate = signer.sign(Principal::chunk(hosts::chunk_process(host)), request.request)?;
         let other_authority = state.authorities().unwrap_or_default().other;
         Ok(AddDiskReply {
             server: server.0,
-            authority: signer.authority().0.clone(),
+            authority: signer.authority.certificate.0.clone(),
             certificate,
             other_authority,
         })

@@ -210,8 +210,7 @@ impl Keys for Service {
         _: Call,
         request: DestroyKeyVersionsRequest,
     ) -> Result<DestroyKeyVersionsReply, Status> {
-        let versions: Option<BTreeSet<KeyVersion>> =
-            request.versions.into_iter().map(KeyVersion::from_raw).collect();
+        let versions = request.versions.into_iter().map(KeyVersion::from_raw).collect::<Option<_>>();
         let versions = versions
             .ok_or_else(|| Status::invalid("versions: they begin at 1; see `mooseng security key ls`"))?;
         self.server.keys.destroy_keys(versions, request.erase).await?;

@@ -131,6 +131,15 @@ impl MetadataService {
         }
     }
 
+    /// A mount must stay in its generation, because its caches and buffered data belong to that history.
+    async fn is_restored_since(&self, predecessor: SessionId) -> Result<bool, Status> {
+        match self.server.leading().await?.2.session_origin(predecessor) {
+            SessionOrigin::Current => Ok(false),
+            SessionOrigin::Earlier => Ok(true),
+            SessionOrigin::Later => Err(Status::unavailable(REPLACED)),
+        }
+    }
+
     /// Passes a client's description of itself to the group, if it sent one.
     fn describe(&self, session: SessionId, call: Call, info: Option<ClientInfo>) {
         if let Some(info) = info
@@ -230,17 +239,6 @@ impl Route<'_> {
 
     fn send(&self, (kind, client): Change) -> impl Future<Output = Result<ChangeReply, Status>> {
         self.handle.change(kind, client, self.open).err_into()
-    }
-}
-
-impl MetadataService {
-    /// A mount must stay in its generation, because its caches and buffered data belong to that history.
-    async fn is_restored_since(&self, predecessor: SessionId) -> Result<bool, Status> {
-        match self.server.leading().await?.2.session_origin(predecessor) {
-            SessionOrigin::Current => Ok(false),
-            SessionOrigin::Earlier => Ok(true),
-            SessionOrigin::Later => Err(Status::unavailable(REPLACED)),
-        }
     }
 }
 

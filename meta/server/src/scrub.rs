@@ -67,17 +67,6 @@ pub(crate) struct Scrubber {
     turn: futures::lock::Mutex<()>,
 }
 
-impl Scrubber {
-    pub(crate) fn new(hosts: HostsService) -> Self {
-        let (journal, faults, turn) = Default::default();
-        Self { leaders: hosts.leaders.clone(), hosts, journal, faults, turn }
-    }
-
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        self.faults.lock().iter().map(|fault| fault.warning()).collect()
-    }
-}
-
 pub(crate) async fn run(scrubber: Arc<Scrubber>, journal: Journal) {
     let _ = scrubber.journal.set(journal);
     // The start has just read everything.
@@ -96,6 +85,15 @@ pub(crate) async fn run(scrubber: Arc<Scrubber>, journal: Journal) {
 }
 
 impl Scrubber {
+    pub(crate) fn new(hosts: HostsService) -> Self {
+        let (journal, faults, turn) = Default::default();
+        Self { leaders: hosts.leaders.clone(), hosts, journal, faults, turn }
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        self.faults.lock().iter().map(|fault| fault.warning()).collect()
+    }
+
     /// Checks everything now, and waits for the healing. Only this writes the master key again.
     pub(crate) async fn scrub(self: &Arc<Self>) -> ScrubReply {
         let (scrubber, (sender, reply)) = (self.clone(), oneshot::channel());

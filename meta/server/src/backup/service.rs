@@ -28,21 +28,6 @@ use mooseng_net::rpc::{Call, Code, Status};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-impl BackupService {
-    pub(crate) async fn close_idle_images(&self, group: GroupId) {
-        let idle =
-            self.tables(group).images.lock().expire(self.now(), self.config.maintenance.image_idle_max);
-        self.close_images(idle).await;
-    }
-
-    /// Frees the images on another thread.
-    async fn close_images(&self, images: Vec<SharedImage>) {
-        if !images.is_empty() {
-            self.env.compute(CHUNK_BYTES, move || drop(images)).await;
-        }
-    }
-}
-
 pub(crate) fn report(state: &State, disks: &DiskPressure, now: WallTime) -> BackupReport {
     let backups = Vec::from_iter(state.backups.confirmed());
     let age_ms =
@@ -110,6 +95,19 @@ pub(crate) fn share(state: &State) -> GroupShare {
 }
 
 impl BackupService {
+    pub(crate) async fn close_idle_images(&self, group: GroupId) {
+        let idle =
+            self.tables(group).images.lock().expire(self.now(), self.config.maintenance.image_idle_max);
+        self.close_images(idle).await;
+    }
+
+    /// Frees the images on another thread.
+    async fn close_images(&self, images: Vec<SharedImage>) {
+        if !images.is_empty() {
+            self.env.compute(CHUNK_BYTES, move || drop(images)).await;
+        }
+    }
+
     /// Runs the barrier in a task of its own, which goes on if the caller dies. One barrier runs at a time.
     async fn start_barrier(&self, request: BarrierRequest) -> Result<BarrierReply, Status> {
         let BarrierRequest { backup, image } = request;

@@ -106,11 +106,8 @@ impl HostsService {
                 .map(drop),
             None => HostsClient::new(channel).wall_clock(&WallClockRequest {}, deadline).await.map(drop),
         };
-        match reached {
-            Ok(()) => Ok(()),
-            Err(error) => {
-                refuse(format!("the leader cannot connect back to {server} at {address} ({error})"))
-            }
-        }
+        reached.or_else(|error| {
+            refuse(format!("the leader cannot connect back to {server} at {address} ({error})"))
+        })
     }
 }

@@ -5,9 +5,7 @@ use super::{HostsService, invalid};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use mooseng_core::identity::{
-    Certificate, CertificateAuthority, Claims, MasterKey, Principal, SigningRequest, Validity,
-};
+use mooseng_core::identity::{CertificateAuthority, Claims, MasterKey, Principal, SigningRequest, Validity};
 use mooseng_core::random::Rng;
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
@@ -81,20 +79,12 @@ impl CertificateConfig {
 /// The opened CA, and a time that another voter has confirmed.
 pub(crate) struct Signer<'a> {
     hosts: &'a HostsService,
-    authority: CertificateAuthority,
-    master_key: MasterKey,
+    pub(super) authority: CertificateAuthority,
+    pub(super) master_key: MasterKey,
     now: WallTime,
 }
 
 impl Signer<'_> {
-    pub(crate) fn authority(&self) -> &Certificate {
-        &self.authority.certificate
-    }
-
-    pub(super) fn master_key(&self) -> &MasterKey {
-        &self.master_key
-    }
-
     /// Draws a new CA under a new master key. Also returns that key, sealed under the current one.
     pub(super) fn successor(&self) -> Result<(AuthorityRecord, Bytes), Status> {
         let (hosts, crypto) = (self.hosts, self.hosts.env.authority());

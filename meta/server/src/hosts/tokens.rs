@@ -65,6 +65,7 @@ impl HostsService {
         hosts::execute(&mut state.clone(), self.wall(), &command)?;
         self.commit_hosts(command).await?;
         let servers = member_addresses(&view).into_iter().map(Address::new).collect();
-        Ok(Token { authority: self.env.authority().fingerprint(signer.authority()), secret, servers })
+        let authority = self.env.authority().fingerprint(&signer.authority.certificate);
+        Ok(Token { authority, secret, servers })
     }
 }

@@ -69,6 +69,7 @@ async fn add_entries(
         (count > 0).then_some((count, group, after))
     }));
     behind.sort_unstable();
+    let put = |CommittedEntry { index, term, context, data }| LogEntry { index, term, context, data };
     for (done, (_, group, after)) in behind.iter().enumerate() {
         let (Ok(handle), Some(log)) = (server.replicas.serving(*group), logs.get_mut(group)) else {
             continue;
@@ -83,13 +84,9 @@ async fn add_entries(
         bytes_left = bytes_left.saturating_sub(entries.iter().map(entry_memory).sum());
         log.is_compacted = entries.is_empty();
         log.applied = log.applied.max(after + entries.len() as u64);
-        log.entries = entries.into_iter().map(log_entry).collect();
+        log.entries = entries.into_iter().map(put).collect();
         if bytes_left == 0 {
             return;
         }
     }
-}
-
-fn log_entry(CommittedEntry { index, term, context, data }: CommittedEntry) -> LogEntry {
-    LogEntry { index, term, context, data }
 }
