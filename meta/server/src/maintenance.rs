@@ -196,6 +196,7 @@ pub(super) fn verify_request(part: PartId, server: ServerId) -> ReportBadRequest
 /// One round of maintenance, on a copy of the state.
 struct MaintenanceRound<'a> {
     server: &'a MetaServer,
+    config: &'a MaintenanceConfig,
     tables: &'a LeaderTables,
     handle: &'a FileServiceHandle,
     leadership: &'a Arc<Leadership>,
@@ -209,7 +210,7 @@ impl MaintenanceRound<'_> {
 
     /// Runs a job that visits one batch of slices.
     async fn compute<T: Send + 'static>(&self, job: impl FnOnce(&State) -> T + Send + 'static) -> T {
-        let slices = self.state.data.live().len().min(self.server.config.maintenance.slices_max);
+        let slices = self.state.data.live().len().min(self.config.slices_max);
         if slices <= INLINE_SLICES_MAX {
             return job(&self.state);
         }
@@ -281,6 +282,6 @@ impl MaintenanceRound<'_> {
 
     fn deadline(&self, server: ServerId) -> Instant {
         let factor = if server.is_bucket() { BUCKET_TIMEOUT_FACTOR } else { 1 };
-        self.now() + self.server.config.maintenance.call_timeout * factor
+        self.now() + self.config.call_timeout * factor
     }
 }

@@ -17,9 +17,8 @@ impl MaintenanceRound<'_> {
         if self.state.backups.generation() == 0 {
             return None;
         }
-        let config = &self.server.config.maintenance;
-        let end = self.now() + config.repair_time;
-        for batch in strays.chunks(config.rebuilds_max) {
+        let end = self.now() + self.config.repair_time;
+        for batch in strays.chunks(self.config.rebuilds_max) {
             let intact = batch.iter().filter(|listed| !listed.damaged);
             join_all(intact.map(|listed| self.adopt(listed.part, server))).await;
             if self.now() >= end {

@@ -17,7 +17,7 @@ impl MaintenanceRound<'_> {
         let earlier = unattended.filter(|(index, _)| Some(*index) == running);
         *unattended = earlier.or(running.map(|index| (index, self.now())));
         let Some((index, since)) = *unattended else { return };
-        let is_due = self.now() >= since + self.server.config.maintenance.image_idle_max;
+        let is_due = self.now() >= since + self.config.image_idle_max;
         if is_due && self.handle.propose(CommandKind::Backup(BackupCommand::Abort { index })).await.is_ok() {
             probe!("an abandoned backup is aborted");
             self.server.env.note(Event::Note(format!("aborted the unfinished backup of log index {index}")));
@@ -30,8 +30,7 @@ impl MaintenanceRound<'_> {
         if let Some(number) = self.state.backups.abandoned_point(self.server.wall()) {
             let _ = propose(PointCommand::Abort { number }).await;
         }
-        let config = &self.server.config.maintenance;
-        let delay = config.grace + DELAY_ROUNDS * config.pause;
+        let delay = self.config.grace + DELAY_ROUNDS * self.config.pause;
         let points = Vec::from_iter(self.state.backups.points().map(|(number, _)| number));
         let count = self
             .tables

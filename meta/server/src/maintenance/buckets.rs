@@ -29,7 +29,7 @@ async fn list(leadership: &Arc<Leadership>, bucket: ServerId, mut next: Option<P
 
 impl MaintenanceRound<'_> {
     pub(super) fn start_listings(&self) {
-        let rest_max = self.server.config.maintenance.listing_rest_max;
+        let rest_max = self.config.listing_rest_max;
         let due = self.tables.with_registry(|registry| {
             self.leadership.queues.lock().listings.start(&self.state, registry, rest_max, self.now())
         });
@@ -48,7 +48,7 @@ impl MaintenanceRound<'_> {
         let (slot, after) = from;
         let request = InventoryRequest {
             after: after.map(name),
-            limit: self.server.config.maintenance.inventory_max,
+            limit: self.config.inventory_max,
             server: bucket.0,
             slot: Some(slot.get().into()),
         };

@@ -44,10 +44,9 @@ impl MaintenanceRound<'_> {
         if task.next_held.is_none() && task.checked.replace(current) == Some(current) {
             return false;
         }
-        let config = &self.server.config.maintenance;
         let mut slices = Vec::new();
         for (checked, (slice, is_needed)) in self.state.held_from(task.next_held.take()).enumerate() {
-            if checked >= config.slices_max || slices.len() >= config.garbage_max {
+            if checked >= self.config.slices_max || slices.len() >= self.config.garbage_max {
                 task.next_held = Some(slice);
                 break;
             }
@@ -65,8 +64,7 @@ impl MaintenanceRound<'_> {
     /// Deletes a batch of garbage, and returns whether more waits. A slice is forgotten once all its live servers have
     /// deleted their parts. Inventories find the other parts when their servers return.
     async fn collect(&self, collector: &mut GarbageCollector) -> bool {
-        let config = &self.server.config.maintenance;
-        let round = collector.round(&self.state, self.now(), config.grace, config.garbage_max);
+        let round = collector.round(&self.state, self.now(), self.config.grace, self.config.garbage_max);
         let (targets, skipped): (Vec<_>, Vec<_>) =
             round.parts.iter().partition(|(server, _)| self.is_alive(**server));
         skipped.into_iter().for_each(|(server, _)| self.leadership.queues.lock().listings.hurry(*server));
@@ -80,7 +78,7 @@ impl MaintenanceRound<'_> {
         // If the proposal fails, a later round finds the slices again.
         let has_progressed =
             !slices.is_empty() && self.handle.propose(CommandKind::ForgetSlices { slices }).await.is_ok();
-        has_progressed && round.slices.len() == config.garbage_max
+        has_progressed && round.slices.len() == self.config.garbage_max
     }
 
     /// Returns the server if the deletion fails.

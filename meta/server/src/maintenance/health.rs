@@ -20,7 +20,7 @@ impl MaintenanceRound<'_> {
     /// Counts one batch of slices, and publishes the totals at the end of a pass.
     pub(super) async fn count(&self, cursor: &mut HealthCursor, search: &mut LostSearch) {
         let registry = self.tables.with_registry(|registry| registry.clone());
-        let slices_max = self.server.config.maintenance.slices_max;
+        let slices_max = self.config.slices_max;
         let now = self.now();
         let from = cursor.from;
         let batch = self
@@ -46,7 +46,7 @@ impl MaintenanceRound<'_> {
 
     /// Drops the damage reports for parts that are no longer assigned to their server.
     pub(super) fn forget_stale_damage(&self, cursor: &HealthCursor) {
-        let slices_max = self.server.config.maintenance.slices_max;
+        let slices_max = self.config.slices_max;
         self.tables.with_registry(|registry| registry.prune_missing(&self.state, slices_max));
         if cursor.from.is_none() {
             let is_stale = |part, server| !inventory::is_assigned(&self.state, part, server);

@@ -55,7 +55,7 @@ async fn compare(
             let round = leadership.round().await?;
             let request = InventoryRequest {
                 after: after.map(name),
-                limit: round.server.config.maintenance.inventory_max,
+                limit: round.config.inventory_max,
                 server: server.0,
                 slot: Some(slot.get().into()),
             };
@@ -112,11 +112,7 @@ impl MaintenanceRound<'_> {
         effort: &mut Effort,
     ) -> Option<PartId> {
         let server = page.server;
-        let found = inventory::compare(
-            &self.state,
-            &page,
-            self.server.config.maintenance.slices_max.min(PARTS_MAX + 1),
-        );
+        let found = inventory::compare(&self.state, &page, self.config.slices_max.min(PARTS_MAX + 1));
         effort.pages += 1;
         effort.parts += (page.parts.len() + found.absent.len()) as u32;
         effort.has_strays |= !found.strays.is_empty();
@@ -153,13 +149,12 @@ impl MaintenanceRound<'_> {
                 uncommitted.add(&self.state, part.slice, entry.length);
             }
         }
-        let config = &self.server.config.maintenance;
         let free = self.tables.with_registry(|registry| registry.space(server).free);
-        for (owner, slices) in uncommitted.take_excess(free.max(config.uncommitted_bytes_free)) {
+        for (owner, slices) in uncommitted.take_excess(free.max(self.config.uncommitted_bytes_free)) {
             if let Some(export) = self.state.exports.get(owner) {
                 self.server.notes.note_refusal(&export.principal, None, TenantLimit::Uncommitted);
             }
-            for slices in slices.chunks(config.garbage_max) {
+            for slices in slices.chunks(self.config.garbage_max) {
                 // After a failure, the next comparison finds them again.
                 let _ = self.handle.propose(CommandKind::AbandonSlices { slices: slices.to_vec() }).await;
             }
@@ -169,7 +164,7 @@ impl MaintenanceRound<'_> {
     /// Verifies parts that were damaged before the server restarted. If time runs out, a later
     /// comparison finds the rest.
     async fn verify_parts(&self, server: ServerId, parts: &[PartId]) {
-        let end = self.now() + self.server.config.maintenance.pause;
+        let end = self.now() + self.config.pause;
         for part in parts {
             if self.verify_part(*part, server).await == Some(PartOutcome::Done) {
                 self.tables.with_registry(|registry| registry.clear_damage(*part, server));

@@ -62,7 +62,9 @@ impl Leadership {
     }
 
     pub(super) fn round_on(self: &Arc<Self>, state: Arc<State>) -> MaintenanceRound<'_> {
-        let tables = self.server.tables(self.group);
-        MaintenanceRound { server: &self.server, tables, handle: &self.handle, leadership: self, state }
+        let server = &*self.server;
+        let config = &server.config.maintenance;
+        let tables = server.tables(self.group);
+        MaintenanceRound { server, config, tables, handle: &self.handle, leadership: self, state }
     }
 }

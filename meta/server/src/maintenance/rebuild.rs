@@ -68,7 +68,7 @@ impl MaintenanceRound<'_> {
             wait_ms_max,
             content_id: order.slice.content_id().encode(),
         };
-        let deadline = self.now() + self.server.config.maintenance.rebuild_timeout;
+        let deadline = self.now() + self.config.rebuild_timeout;
         let mut reply = client.rebuild(&request, deadline).await;
         for _ in 1..SEND_TRIES {
             if !matches!(reply, Err(CallError::Overloaded)) {

@@ -62,7 +62,6 @@ impl MaintenanceRound<'_> {
 
     /// Repairs one batch of slices, or else rebalances one.
     async fn repair(&self, task: &mut RepairTask) {
-        let config = &self.server.config.maintenance;
         let now = self.now();
         // The plan must know of the rebuilds that have failed since the last round.
         let late = task.window.end_round();
@@ -70,7 +69,7 @@ impl MaintenanceRound<'_> {
         task.failures.expire(now);
         let registry = self.tables.with_registry(|registry| registry.clone());
         let slices_max =
-            config.repair_slices_max.min(SCORES_MAX / self.state.disks.chunk_servers().len().max(1));
+            self.config.repair_slices_max.min(SCORES_MAX / self.state.disks.chunk_servers().len().max(1));
         let known = Arc::new(Knowledge { registry, failures: task.failures.clone(), now, slices_max });
         let from = task.pass.begin_batch(repair::lost_servers(&self.state, &known.registry, now));
         let mut plan = self.plan_repairs(&mut task.crowding, known.clone(), from).await;
@@ -95,14 +94,14 @@ impl MaintenanceRound<'_> {
         drop(known);
         let holds_batch = orders.iter().any(|order| task.failures.holds_batch(order, now));
         task.window.begin_round(orders);
-        self.slide_window(task, if moves.is_some() { config.repair_time } else { Duration::ZERO }).await;
+        self.slide_window(task, if moves.is_some() { self.config.repair_time } else { Duration::ZERO }).await;
         let RoundResults { orders, mut succeeded, mut selected } = task.window.end_round();
         task.failures.record(&orders, &succeeded, self.now());
         succeeded.extend(late.succeeded);
         selected += late.selected;
         let Some(moves) = moves else {
             task.rebalance.interrupt();
-            if !holds_batch || !task.pass.repeat_batch(selected, &succeeded, config.rebuilds_max) {
+            if !holds_batch || !task.pass.repeat_batch(selected, &succeeded, self.config.rebuilds_max) {
                 task.pass.end_batch(plan.next, selected, &succeeded);
             }
             return;
@@ -120,7 +119,7 @@ impl MaintenanceRound<'_> {
         from: Option<SliceId>,
     ) -> RepairPlan {
         let mut taken = std::mem::take(crowding);
-        let sweep_max = self.server.config.maintenance.slices_max;
+        let sweep_max = self.config.slices_max;
         let job = move |state: &State| {
             taken.update(state, &known.registry.classes, sweep_max);
             let view = repair::View { state, registry: &known.registry, now: known.now };
@@ -148,11 +147,10 @@ impl MaintenanceRound<'_> {
 
     /// Starts the round's orders until its time is up. It then waits at most `wait_max` for those that still run.
     async fn slide_window(&self, task: &mut RepairTask, wait_max: Duration) {
-        let config = &self.server.config.maintenance;
-        let end = self.now() + config.repair_time;
+        let end = self.now() + self.config.repair_time;
         loop {
             if self.now() < end {
-                for order in task.window.start(config.rebuilds_max) {
+                for order in task.window.start(self.config.rebuilds_max) {
                     self.start_rebuild(task, order);
                 }
             }

@@ -29,7 +29,7 @@ impl MaintenanceRound<'_> {
         let leadership = self.leadership.clone();
         self.server.env.spawn("strays", async move {
             while let Some(round) = leadership.round().await {
-                let due_max = round.server.config.maintenance.garbage_max;
+                let due_max = round.config.garbage_max;
                 let due = leadership.queues.lock().strays.due(round.now(), due_max);
                 let each = stream::iter(due).map(|(server, parts)| round.delete_strays(server, parts));
                 let removed: Vec<usize> = each.buffer_unordered(SERVERS_MAX).collect().await;
@@ -48,7 +48,7 @@ impl MaintenanceRound<'_> {
         let is_alive = self.is_alive(server);
         let (strays, mut done): (Vec<_>, Vec<_>) =
             parts.into_iter().partition(|part| is_alive && inventory::is_stray(&self.state, *part, server));
-        let later = self.now() + self.server.config.maintenance.pause;
+        let later = self.now() + self.config.pause;
         strays.iter().for_each(|part| self.leadership.queues.lock().strays.retry(server, *part, later));
         done.iter().for_each(|part| self.leadership.queues.lock().strays.remove(server, *part));
         for part in self.delete_redundant(server, strays).await.unwrap_or_default() {
@@ -71,7 +71,7 @@ impl MaintenanceRound<'_> {
         plant!("stray-deleted-during-its-rebuild", parts.retain(|part| !is_rebuilding(part)), ());
         self.handle.confirm_leadership().await.ok()?;
         let current = self.leadership.round().await?;
-        let end = self.now() + self.server.config.maintenance.pause;
+        let end = self.now() + self.config.pause;
         let mut redundant = Vec::new();
         for part in parts {
             if self.now() >= end {

@@ -28,7 +28,6 @@ const FIRST_REPORTS_WITHIN: Duration = Duration::from_secs(2);
 impl MaintenanceRound<'_> {
     /// Only for the root group.
     pub(super) fn limit_trash(&self) {
-        let config = &self.server.config.maintenance;
         let servers = self.state.disks.all().map(|(server, _)| server);
         let servers = Vec::from_iter(servers.filter(|server| self.is_alive(*server)));
         let parts =
@@ -40,7 +39,7 @@ impl MaintenanceRound<'_> {
             let is_informed = now >= registry.started() + FIRST_REPORTS_WITHIN;
             let spaces: &[_] = if is_informed { &spaces } else { &[] };
             registry.trash.report(GroupId::ROOT, GroupTrash::of(&self.state, self.server.wall()), now);
-            registry.trash.update(spaces, parts, config.grace + DELAY_ROUNDS * config.pause, now);
+            registry.trash.update(spaces, parts, self.config.grace + DELAY_ROUNDS * self.config.pause, now);
         });
     }
 

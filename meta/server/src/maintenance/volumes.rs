@@ -57,7 +57,7 @@ impl LostSearch {
 
 impl MaintenanceRound<'_> {
     pub(super) async fn repair_across_regions(&self, search: &mut LostSearch) {
-        for (volume, ranges) in search.advance(&self.state, self.server.config.maintenance.slices_max) {
+        for (volume, ranges) in search.advance(&self.state, self.config.slices_max) {
             // If the call fails, a later round repeats it.
             let _ = self.handle.call_volume(volume, |reply| VolumeCall::Repair { ranges, reply }).await;
         }
