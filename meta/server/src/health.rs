@@ -10,7 +10,7 @@ use crate::groups::{
 use mooseng_core::id::{GroupId, InodeId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::SliceInfo;
-use mooseng_core::time::Instant;
+use mooseng_core::time::{Instant, WallTime};
 use mooseng_meta_maintenance::disk_lists::wire_liveness;
 use mooseng_meta_maintenance::health::{self, HealthPass, HealthView, SliceHealth, StopCheck};
 use mooseng_meta_maintenance::registry::{Registry, ServerSpace};
@@ -77,11 +77,10 @@ impl MetaServer {
     }
 
     pub(super) fn own_health(&self, members: Vec<MemberHealth>) -> HealthReply {
-        let (locked_keys, faults) = (self.keyring().locked() as u32, self.scrubber.warnings());
         HealthReply {
             members,
-            locked_keys,
-            faults,
+            locked_keys: self.keyring().locked() as u32,
+            faults: self.scrubber.warnings(),
             limited_tenants: self.notes.limited_tenants(),
             time: self.wall().0,
             report: None,
@@ -105,6 +104,7 @@ impl Health {
         });
         let progress = tables.with_progress(|progress| *progress);
         let rewrites_stalled_ms = tables.stages.lock().report.stalled.as_millis() as u64;
+        let held = |(index, time): (u64, WallTime)| HeldBackup { index, time: time.0 };
         let mut report = LeaderReport {
             chunk_servers: chunk_servers(&state, &registry, now),
             buckets: registry.buckets.health(&state, now),
@@ -115,16 +115,8 @@ impl Health {
             bytes_dead: state.data.usage().dead,
             remote_slices: state.remote_slices_count() as u64,
             backup: Some(crate::backup::service::report(&state, &registry.trash, self.wall())),
-            points: state
-                .backups
-                .points()
-                .map(|(index, point)| HeldBackup { index, time: point.time.0 })
-                .collect(),
-            held_backups: state
-                .backups
-                .confirmed()
-                .map(|(index, time)| HeldBackup { index, time: time.0 })
-                .collect(),
+            points: state.backups.points().map(|(index, point)| held((index, point.time))).collect(),
+            held_backups: state.backups.confirmed().map(held).collect(),
             rebalance: rebalance_report(&state, &registry, &progress, now),
             history: Some(self.history_report(&state)),
             formats: self.format_usage(&state),

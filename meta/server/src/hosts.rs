@@ -203,12 +203,11 @@ impl Hosts for HostsService {
         let signer = self.signer(&view, &state).await?;
         let server = self.commit_hosts(command).await?;
         let certificate = signer.sign(Principal::chunk(hosts::chunk_process(host)), request.request)?;
-        let other_authority = state.authorities().unwrap_or_default().other;
         Ok(AddDiskReply {
             server: server.0,
             authority: signer.authority.certificate.0.clone(),
             certificate,
-            other_authority,
+            other_authority: state.authorities().unwrap_or_default().other,
         })
     }
 

@@ -96,13 +96,12 @@ impl MetadataService {
                 let (lease_epoch, leased) = leased(&granted);
                 let slot_map =
                     (outcome == Err(Refusal::Conflict)).then(|| self.server.slot_map_since(0)).flatten();
-                let (outcome, delegated) = (Some((&outcome).into()), granted.delegated);
                 Ok(HoldReply {
-                    outcome,
+                    outcome: Some((&outcome).into()),
                     index,
                     lease_epoch,
                     leased,
-                    delegated,
+                    delegated: granted.delegated,
                     slot_map,
                     is_forwarding: granted.is_forwarding,
                     ahead: Vec::new(),
@@ -265,15 +264,12 @@ impl Metadata for MetadataService {
             (Reply::Session { session }, index) => {
                 self.server.notes.note_session(&call, session);
                 self.describe(session, call, request.client);
-                let lifetime_ms = milliseconds(self.server.config.files.session_lifetime);
-                let export = requester.and_then(|requester| requester.export()).as_ref().map(Into::into);
-                let slot_map = self.server.slot_map_since(0);
                 Ok(OpenSessionReply {
                     session: session.0,
-                    lifetime_ms,
+                    lifetime_ms: milliseconds(self.server.config.files.session_lifetime),
                     index,
-                    export,
-                    slot_map,
+                    export: requester.and_then(|requester| requester.export()).as_ref().map(Into::into),
+                    slot_map: self.server.slot_map_since(0),
                     restored: false,
                 })
             }
@@ -289,12 +285,11 @@ impl Metadata for MetadataService {
             (ReadReply::Alive { lifetime, is_client_known }, attach_term) => {
                 let client_known = is_client_known || request.client.is_some();
                 self.describe(session, call, request.client);
-                let lifetime_ms = milliseconds(lifetime);
                 let has_left_all = self.server.layout.note_groups_left(session, request.groups_left);
                 let slot_map =
                     self.server.slot_map_since(if has_left_all { request.slot_map_version } else { 0 });
                 Ok(KeepAliveReply {
-                    lifetime_ms,
+                    lifetime_ms: milliseconds(lifetime),
                     attach_wanted: attach_term != 0,
                     attach_term,
                     client_known,
@@ -343,14 +338,13 @@ impl Metadata for MetadataService {
             caller,
             plan,
         };
-        let inodes = convert::inodes("dropped", request.dropped)?;
-        let MutateRequest { given_up, uncertain, .. } = request;
+
         let client = ClientState {
             requester: requester.clone(),
             epoch: request.lease_epoch,
-            given_up,
-            inodes,
-            uncertain,
+            given_up: request.given_up,
+            inodes: convert::inodes("dropped", request.dropped)?,
+            uncertain: request.uncertain,
             slot_moves: request.slot_moves,
             planned_in: None,
             trace: Trace::current(),
@@ -426,17 +420,14 @@ impl Metadata for MetadataService {
                     Box::pin(self.server.locations.complete_map(offset, answer)).await?;
                 }
                 let proofs = requester.and_then(|requester| requester.prove_reply(&outcome, &granted.attrs));
-                let attach_wanted = attach_term != 0;
-                let outcome = Some((&outcome).into());
                 let (lease_epoch, leased) = leased(&granted);
-                let attrs = granted.attrs.iter().map(Into::into).collect();
                 Ok(QueryReply {
-                    outcome,
+                    outcome: Some((&outcome).into()),
                     index,
-                    attach_wanted,
+                    attach_wanted: attach_term != 0,
                     lease_epoch,
                     leased,
-                    attrs,
+                    attrs: granted.attrs.iter().map(Into::into).collect(),
                     attach_term,
                     proofs,
                 })
@@ -509,13 +500,12 @@ impl Metadata for MetadataService {
         let session = convert::session("session", request.session)?;
         let since = request.claims_since.into_iter().chain(std::iter::repeat(u64::MAX));
         let claims = convert::inodes("claims", request.claims)?.into_iter().zip(since).collect();
-        let returned = convert::inodes("returned", request.returned)?;
         let poll = Poll {
             epoch: request.epoch,
             acknowledged: request.acknowledged,
             given_up: request.given_up,
             received: request.received,
-            returned,
+            returned: convert::inodes("returned", request.returned)?,
             flushing: convert::inodes("flushing", request.flushing)?,
             flushed: request.flushed,
             is_storing: request.storing,
@@ -525,23 +515,17 @@ impl Metadata for MetadataService {
         let requester = requester(&call, request.proofs.as_ref())?;
         let group = self.server.sessions.in_group(request.group, session).await?;
         match self.read(&call, group, session, ReadRequest::Recalls(poll), requester).await? {
-            (ReadReply::Recalls(recalls, status, lock_epochs), attach_term) => {
-                let inodes = recalls.inodes.iter().map(|inode| inode.raw()).collect();
-                let (epoch, number, lease_ms) = (recalls.epoch, recalls.number, milliseconds(recalls.lease));
-                let claims_granted = recalls.claims_granted;
-                let gaining_groups = self.server.known_groups.gaining_groups(session);
-                Ok(RecallsReply {
-                    epoch,
-                    number,
-                    inodes,
-                    lease_ms,
-                    attach_term,
-                    claims_granted,
-                    gaining_groups,
-                    tenure: Some((&status).into()),
-                    lock_epochs: put_lock_epochs(lock_epochs),
-                })
-            }
+            (ReadReply::Recalls(recalls, status, lock_epochs), attach_term) => Ok(RecallsReply {
+                epoch: recalls.epoch,
+                number: recalls.number,
+                inodes: recalls.inodes.iter().map(|inode| inode.raw()).collect(),
+                lease_ms: milliseconds(recalls.lease),
+                attach_term,
+                claims_granted: recalls.claims_granted,
+                gaining_groups: self.server.known_groups.gaining_groups(session),
+                tenure: Some((&status).into()),
+                lock_epochs: put_lock_epochs(lock_epochs),
+            }),
             _ => Err(self.server.sessions.refuse_session(session).await),
         }
     }

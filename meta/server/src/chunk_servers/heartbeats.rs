@@ -147,7 +147,6 @@ impl MetaServer {
             known.extend(record_buckets(&state, registry, &request, now));
             registry.config().heartbeat
         });
-        let heartbeat_ms = heartbeat.as_millis() as u64;
         let is_informed = request.revoked_count == state.hosts.revoked_table().len() as u64
             && request.earlier_revocations.is_none();
         let revoked =
@@ -164,7 +163,7 @@ impl MetaServer {
             settings: chunk_settings(&state),
             known: known.into_iter().map(with_keys).collect(),
             level: state.level().get().into(),
-            heartbeat_ms,
+            heartbeat_ms: heartbeat.as_millis() as u64,
             term: view.answer.term,
             members: addresses(&view),
         })

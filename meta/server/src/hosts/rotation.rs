@@ -230,7 +230,7 @@ impl HostsService {
         state: &State,
     ) -> Result<RotationStatusReply, Status> {
         let signing = &state.hosts.authority().ok_or_else(super::signer::no_authority)?.certificate;
-        let fingerprint = Bytes::copy_from_slice(&self.env.authority().fingerprint(signing).0);
+
         let (record, awaited) = (state.hosts.rotation(), self.authority.progress.lock().awaited(state));
         // Without a master key, no task takes the next step.
         let stuck = (self.config.master_keys.is_empty()
@@ -245,7 +245,7 @@ impl HostsService {
             steps: record.steps,
             forced: record.is_forced,
             stuck,
-            fingerprint,
+            fingerprint: Bytes::copy_from_slice(&self.env.authority().fingerprint(signing).0),
             awaited_count: awaited.len() as u64,
             awaited: awaited.into_iter().take(AWAITED_MAX).map(member).collect(),
         })

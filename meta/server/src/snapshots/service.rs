@@ -53,11 +53,10 @@ pub(super) fn parse_path(path: &[u8]) -> Result<(Bytes, Vec<Name>), Status> {
 }
 
 fn info(Snapshot { number, root, name, time, is_scheduled }: Snapshot, path: Bytes) -> SnapshotInfo {
-    let name = name.into_bytes();
     SnapshotInfo {
         number: number.0,
         root: root.raw(),
-        name,
+        name: name.into_bytes(),
         time: time.0,
         scheduled: is_scheduled,
         path,
