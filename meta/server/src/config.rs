@@ -161,7 +161,7 @@ pub(crate) fn check_address(address: &Address) -> Result<(), String> {
     Ok(())
 }
 
-/// Describes a group's initial replicas. Identical on all servers except for `server`.
+/// Describes the initial replicas of all groups. Identical on all servers except for `server`.
 ///
 /// With several voters, the caller must format all of them before any starts, and never again under this
 /// cluster id. A voter that is formatted twice has forgotten its votes and acknowledgements.
@@ -169,7 +169,6 @@ pub(crate) fn check_address(address: &Address) -> Result<(), String> {
 pub struct FormatConfig {
     pub cluster: ClusterId,
     pub server: ServerId,
-    pub group: GroupId,
     pub voters: Vec<(ReplicaId, ServerId, Address)>,
     pub state: StateConfig,
     pub journal: JournalConfig,
@@ -208,7 +207,6 @@ mod tests {
         FormatConfig {
             cluster: ClusterId(1),
             server: ServerId(2),
-            group: GroupId(1),
             voters: vec![voter(1), voter(2), voter(3)],
             state: StateConfig::default(),
             journal: JournalConfig::default(),

@@ -14,15 +14,8 @@ use mooseng_storage::{Identity, Journal, Role, StreamId, snapshot};
 /// Index and term of every group's initial snapshot.
 pub(super) const GENESIS: (u64, u64) = (1, 1);
 
-/// Initializes the data directory with this server's replica of a new group. The identity is written last, so
-/// an interrupted format can be repeated.
-pub async fn format(env: Env, config: FormatConfig) -> Result<(), MetaServerError> {
-    config.check().map_err(MetaServerError)?;
-    let states = vec![(config.group, State::new(config.state))];
-    format_with(env, config, states).await
-}
-
-/// Like [`format()`], for the groups 1 to `count`. All have the voters of `config`, which describes the root group.
+/// Initializes the data directory with this server's replicas of the groups 1 to `count`. All have the voters of
+/// `config`. The identity is written last, so an interrupted format can be repeated.
 pub async fn format_groups(env: Env, config: FormatConfig, count: u16) -> Result<(), MetaServerError> {
     config.check().map_err(MetaServerError)?;
     if !(1..=SLOTS).contains(&count) {
@@ -33,7 +26,7 @@ pub async fn format_groups(env: Env, config: FormatConfig, count: u16) -> Result
     format_with(env, config, states).await
 }
 
-/// Like [`format()`], with the first state of each group.
+/// Like [`format_groups`], with the first state of each group.
 pub(super) async fn format_with(
     env: Env,
     config: FormatConfig,

@@ -1,7 +1,7 @@
 //! A metadata server: one process, one data directory, one journal, replicas of one or more groups,
 //! and their RPC services.
 //!
-//! [`format()`] initializes a data directory, and [`run()`] serves from one. A lost replica (empty disk,
+//! [`format_groups`] initializes a data directory, and [`run()`] serves from one. A lost replica (empty disk,
 //! damaged journal or diverged state) never returns under its old id. The server gets a new id from the
 //! leader and catches up as a learner ([`rejoin`]).
 //!
@@ -45,7 +45,7 @@ pub use backup::survivor::Survivor;
 use chunk_servers::drain;
 pub use config::{FormatConfig, MetaServerConfig, Tap};
 pub use disk::stored_groups;
-pub use format::{format, format_groups};
+pub use format::format_groups;
 use groups::{Leaders, layout};
 pub use hosts::founding::Founding;
 pub use hosts::reachability::{Reachability, is_wildcard, reachability};

@@ -133,7 +133,6 @@ impl Testbed {
             let format = FormatConfig {
                 cluster: ClusterId(1),
                 server: ServerId(server),
-                group: GroupId(1),
                 voters: (1..=voters).map(|id| (ReplicaId(id), ServerId(id), address(id))).collect(),
                 state,
                 journal: config(server).journal,

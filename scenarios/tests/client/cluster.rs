@@ -84,7 +84,6 @@ pub(crate) fn add_metadata_groups(sim: &mut Sim, groups: u16, tune: fn(&mut Meta
         let format = FormatConfig {
             cluster: CLUSTER,
             server: config.server,
-            group: GroupId(1),
             voters: voters.clone(),
             state: StateConfig::default(),
             journal: config.journal.clone(),

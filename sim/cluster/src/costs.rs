@@ -135,7 +135,6 @@ fn add_metadata_servers(sim: &mut Sim, groups: u16, applied: &Arc<AppliedIndexes
         let format = FormatConfig {
             cluster: CLUSTER,
             server,
-            group: GroupId::ROOT,
             voters: METADATA_SERVERS.map(|voter| (ReplicaId(voter), ServerId(voter), address(voter))).into(),
             state: StateConfig::default(),
             journal: config.journal.clone(),

@@ -161,7 +161,6 @@ impl MetaServers {
             let format = FormatConfig {
                 cluster: self.site.cluster(),
                 server: config.server,
-                group: GROUP,
                 voters: voters.clone(),
                 state: state_config(plan),
                 journal: config.journal.clone(),

@@ -82,7 +82,6 @@ fn start_cluster(trial: &mut Trial, groups: u16, hosts: u16) -> Checked<(NodeId,
         let format = FormatConfig {
             cluster: CLUSTER,
             server,
-            group: GroupId::ROOT,
             voters: voters.clone(),
             state: StateConfig::default(),
             journal: config.journal.clone(),

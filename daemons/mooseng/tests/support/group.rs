@@ -1,7 +1,7 @@
 //! Creates a group without hosts and without a CA in its state, as in a cluster from before join tokens.
 
 use mooseng_core::env::Address;
-use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
+use mooseng_core::id::{ClusterId, ReplicaId, ServerId};
 use mooseng_core::random::Rng;
 use mooseng_machine::RealEnv;
 use mooseng_meta_server::{self as server, FormatConfig};
@@ -17,8 +17,7 @@ pub(crate) fn create(data: &Path, address: &str, groups: u16) -> String {
         let cluster = ClusterId(env.rng("cluster", 0).between(100, u64::MAX));
         let voters = vec![(ReplicaId(1), server, Address::new(address))];
         let journal = JournalConfig { segment_bytes: 1 << 20, ..JournalConfig::default() };
-        let config =
-            FormatConfig { cluster, server, group: GroupId(1), voters, state: Default::default(), journal };
+        let config = FormatConfig { cluster, server, voters, state: Default::default(), journal };
         server::format_groups(env.handle(), config, groups).await.expect("a new group");
         cluster.0.to_string()
     })

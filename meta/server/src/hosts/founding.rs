@@ -137,7 +137,7 @@ impl Founding {
         journal: JournalConfig,
     ) -> Result<(), MetaServerError> {
         let (cluster, voters, state) = (self.cluster, self.voters.clone(), *self.state.config());
-        let config = FormatConfig { cluster, server, group: GroupId::ROOT, voters, state, journal };
+        let config = FormatConfig { cluster, server, voters, state, journal };
         let others = (2..=u64::from(self.groups)).map(GroupId);
         let others = others.map(|group| {
             let mut state = State::of_group(state, group, self.groups);

@@ -3,7 +3,7 @@
 use mooseng_client::SessionConfig;
 use mooseng_core::env::{Address, Env};
 use mooseng_core::event::Event;
-use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
+use mooseng_core::id::{ClusterId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_madsim::{Host, MadWorld};
 use mooseng_meta_server::{self as server, FormatConfig, MetaServerConfig};
@@ -38,7 +38,6 @@ fn format_config(number: u64) -> FormatConfig {
     FormatConfig {
         cluster: ClusterId(77),
         server: ServerId(number),
-        group: GroupId(1),
         voters: (1..=SERVERS).map(voter).collect(),
         state: StateConfig::default(),
         journal: journal(),
@@ -58,7 +57,7 @@ impl Cluster {
         for number in 1..=SERVERS {
             let host = world.host(&format!("meta-{number}"));
             host.certify(Principal::meta(ServerId(number)));
-            let formatted = server::format(host.start(), format_config(number));
+            let formatted = server::format_groups(host.start(), format_config(number), 1);
             host.spawn(formatted).await.expect("formatting ends").expect("an empty disk can be formatted");
             host.kill();
             servers.push(host);

@@ -103,8 +103,7 @@ impl<'a> Cluster<'a> {
             trial.sim.certify(node, Principal::meta(server));
             let (voters, journal) = (founders(1..=servers.into()), config.journal.clone());
             let state = StateConfig::default();
-            let format =
-                FormatConfig { cluster: CLUSTER, server, group: GroupId::ROOT, voters, state, journal };
+            let format = FormatConfig { cluster: CLUSTER, server, voters, state, journal };
             let formatted =
                 trial.sim.run_process(node, CALL_MAX, |env| format_groups(env, format, groups as u16));
             formatted.ok_or("formatting hangs")?.map_err(|error| error.0)?;

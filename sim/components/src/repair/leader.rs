@@ -13,7 +13,7 @@ use super::{Checked, Trial, draw_weights, ensure, one_in, pick_ms, same};
 use audit::{Audit, Term};
 use chunk_server::{ChunkServer, Disks};
 use mooseng_core::env::Address;
-use mooseng_core::id::{ClusterId, GroupId, PartId, ReplicaId, ServerId};
+use mooseng_core::id::{ClusterId, PartId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::Op;
 use mooseng_core::random::Rng;
@@ -157,7 +157,7 @@ fn install_leader(trial: &mut Trial, world: &Arc<Mutex<World>>, mut config: Meta
     let MetaServerConfig { server, address, journal, .. } = config.clone();
     trial.sim.certify(node, Principal::meta(server));
     let formatted = trial.sim.run_process(node, HOUR, |env| async move {
-        let (cluster, group, state) = (CLUSTER, GroupId::ROOT, StateConfig::default());
+        let (cluster, state) = (CLUSTER, StateConfig::default());
         if is_restored {
             let copy = GroupCopy { state: State::new(state), term: 1, backup: None, source: String::new() };
             let new = regroup(vec![copy], None, env.clock().wall()).expect("a valid clock");
@@ -169,7 +169,7 @@ fn install_leader(trial: &mut Trial, world: &Arc<Mutex<World>>, mut config: Meta
             .await;
         }
         let voters = vec![(ReplicaId(1), server, address)];
-        server::format(env, FormatConfig { cluster, server, group, voters, state, journal }).await
+        server::format_groups(env, FormatConfig { cluster, server, voters, state, journal }, 1).await
     });
     assert_eq!(formatted, Some(Ok(())));
     let shared = world.clone();

@@ -114,7 +114,6 @@ impl<'a> Cluster<'a> {
             let format = FormatConfig {
                 cluster: CLUSTER,
                 server,
-                group: GroupId::ROOT,
                 voters: (1..=servers)
                     .map(|voter| (ReplicaId(voter), ServerId(voter), address(voter)))
                     .collect(),
