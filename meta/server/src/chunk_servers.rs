@@ -152,15 +152,12 @@ impl MetaServer {
         let handle = self.sessions.with_session((group, handle), session).await?;
         let (_, view, state) = self.leading_group(group, handle).await?;
         let requester = requester(call, None)?;
-        let is_registered =
-            call.claims()?.principal.server().is_some_and(|server| state.disks.has_disks(server));
-        if requester
+        let process = call.claims()?.principal.server();
+        let is_registered = process.is_some_and(|server| state.disks.has_disks(server));
+        let is_unknown = requester
             .as_ref()
-            .is_some_and(|worker| !is_registered || Gate::of_session(&state, worker, session).is_none())
-        {
-            return Ok((NextJobReply::default(), Body::Empty));
-        }
-        if call.claims()?.principal.server().is_some_and(|process| !state.admits_worker(process)) {
+            .is_some_and(|worker| !is_registered || Gate::of_session(&state, worker, session).is_none());
+        if is_unknown || process.is_some_and(|process| !state.admits_worker(process)) {
             return Ok((NextJobReply::default(), Body::Empty));
         }
         let usage = state.data.usage();

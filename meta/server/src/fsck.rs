@@ -180,15 +180,12 @@ async fn check_parts(
     while !unchecked.is_empty() {
         let state = &groups.next(leader).await?;
         if state.layout.group() == GroupId::ROOT {
-            addresses.extend(
-                state
-                    .disks
-                    .all()
-                    .map(|(server, record)| (server, (Address::new(&*record.address), record.process))),
-            );
-        }
-        if state.layout.group() == GroupId::ROOT && groups.rounds == 1 {
-            unchecked.extend(volume_slots(state));
+            for (server, record) in state.disks.all() {
+                addresses.insert(server, (Address::new(&*record.address), record.process));
+            }
+            if groups.rounds == 1 {
+                unchecked.extend(volume_slots(state));
+            }
         }
         let slots = unchecked.iter().copied().filter(|slot| state.layout.owns_slot(*slot)).collect();
         let table = Mutex::new(PartTable::new(state, &slots));
@@ -332,11 +329,10 @@ impl PartCheck<'_> {
         if reply.slices.len() < slices.len() {
             probe!("a slice is deleted during fsck");
         }
-        let servers = reply
-            .servers
-            .into_iter()
-            .map(|known| (ServerId(known.server), (Address::new(known.address), ServerId(known.process))));
-        self.addresses.extend(servers);
+        for known in reply.servers {
+            self.addresses
+                .insert(ServerId(known.server), (Address::new(known.address), ServerId(known.process)));
+        }
         let mut located = BTreeMap::new();
         for info in reply.slices {
             let info = convert::slice_info("slices", info).map_err(|error| BackupError(error.to_string()))?;

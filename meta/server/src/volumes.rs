@@ -25,6 +25,7 @@ use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_service::exports::Requester;
 use mooseng_meta_service::request::ClientState;
 use mooseng_meta_service::volumes::VolumeCall;
+use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::volumes::VolumeStep;
 use mooseng_net::convert;
@@ -150,9 +151,8 @@ impl CalledVolume<'_> {
                     .await?)
             }
             VolumeRequest::Watch { token, wait_ms } => {
-                match timeout(&self.server.env, Duration::from_millis(wait_ms.into()), self.watch(token))
-                    .await
-                {
+                let wait = Duration::from_millis(wait_ms.into());
+                match timeout(&self.server.env, wait, self.watch(token)).await {
                     Ok(reply) => reply,
                     Err(_) => self.watch(0).await,
                 }
@@ -178,13 +178,20 @@ impl CalledVolume<'_> {
         Ok(self.handle.call_volume(self.volume, |reply| VolumeCall::Progress { heard, reply }).await?)
     }
 
-    /// Asks a copy of the member. A candidate that cannot win repeats this without end, so it takes no log entry.
-    async fn pre_vote(&self, ballot: Ballot) -> Result<VolumeReply, Status> {
+    /// The leader's state. Fails unless the group has the volume.
+    async fn confirmed_state(&self) -> Result<State, Status> {
         let (_, _, state) = self.server.confirmed(self.group).await?;
         let slot = self.volume.slot();
-        if !state.layout.owns_slot(slot) {
-            return Err(wrong_group(slot, state.layout.ownership(slot)));
+        if state.layout.owns_slot(slot) {
+            Ok(state)
+        } else {
+            Err(wrong_group(slot, state.layout.ownership(slot)))
         }
+    }
+
+    /// Asks a copy of the member. A candidate that cannot win repeats this without end, so it takes no log entry.
+    async fn pre_vote(&self, ballot: Ballot) -> Result<VolumeReply, Status> {
+        let state = self.confirmed_state().await?;
         let Some(mut member) = state.volume_member(self.volume) else {
             return Ok(VolumeReply::Failed(VolumeError::Unknown));
         };

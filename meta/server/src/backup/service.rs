@@ -108,33 +108,6 @@ impl BackupService {
         }
     }
 
-    /// Runs the barrier in a task of its own, which goes on if the caller dies. One barrier runs at a time.
-    async fn start_barrier(&self, request: BarrierRequest) -> Result<BarrierReply, Status> {
-        let BarrierRequest { backup, image } = request;
-        let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
-        let busy = || Status::overloaded("another barrier is running");
-        let turn = self.tables(GroupId::ROOT).barrier_turn.try_lock_owned().ok_or_else(busy)?;
-        // A slot's record takes the order of the numbers for that of the barriers. It would hold too much otherwise.
-        if backup.is_some_and(|backup| root.held_backups().backups.last() > Some(&backup)) {
-            let failure = "another backup or a restore point has begun meanwhile; try again".into();
-            return Ok(BarrierReply { groups: Vec::new(), failure });
-        }
-        let groups = Vec::from_iter(root.layout.ready_groups());
-        let service = self.clone();
-        let (sender, result) = oneshot::channel();
-        self.env.spawn("barrier", async move {
-            let purpose = Purpose::Backup { backup, image };
-            let cut =
-                Barrier { leaders: &service.leaders, groups: &groups, purpose }.run(BTreeSet::new()).await;
-            drop(turn);
-            let _ = sender.send(cut);
-        });
-        Ok(match result.await.map_err(|_| busy())? {
-            Ok(cut) => BarrierReply { groups: cut.groups, failure: String::new() },
-            Err(failure) => BarrierReply { groups: Vec::new(), failure: failure.to_string() },
-        })
-    }
-
     /// With a `barrier`, it pauses the group first.
     pub(crate) async fn open(
         &self,
@@ -205,12 +178,35 @@ impl Backup for BackupService {
         self.open(request, None).await
     }
 
+    /// Runs the barrier in a task of its own, which goes on if the caller dies. One barrier runs at a time.
     async fn run_barrier(&self, call: Call, request: BarrierRequest) -> Result<BarrierReply, Status> {
         check_hold(&call, request.image != 0 && request.backup.is_some())?;
         if request.image == 0 && !is_metalogger(&call) {
             return Err(Status::invalid("image: name the number of an open image"));
         }
-        self.start_barrier(request).await
+        let BarrierRequest { backup, image } = request;
+        let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
+        let busy = || Status::overloaded("another barrier is running");
+        let turn = self.tables(GroupId::ROOT).barrier_turn.try_lock_owned().ok_or_else(busy)?;
+        // A slot's record takes the order of the numbers for that of the barriers. It would hold too much otherwise.
+        if backup.is_some_and(|backup| root.held_backups().backups.last() > Some(&backup)) {
+            let failure = "another backup or a restore point has begun meanwhile; try again".into();
+            return Ok(BarrierReply { groups: Vec::new(), failure });
+        }
+        let groups = Vec::from_iter(root.layout.ready_groups());
+        let service = self.clone();
+        let (sender, result) = oneshot::channel();
+        self.env.spawn("barrier", async move {
+            let purpose = Purpose::Backup { backup, image };
+            let cut =
+                Barrier { leaders: &service.leaders, groups: &groups, purpose }.run(BTreeSet::new()).await;
+            drop(turn);
+            let _ = sender.send(cut);
+        });
+        Ok(match result.await.map_err(|_| busy())? {
+            Ok(cut) => BarrierReply { groups: cut.groups, failure: String::new() },
+            Err(failure) => BarrierReply { groups: Vec::new(), failure: failure.to_string() },
+        })
     }
 
     async fn read_image(&self, _: Call, request: ReadImageRequest) -> Result<(ReadImageReply, Body), Status> {

@@ -79,11 +79,8 @@ impl Finding {
     pub(crate) fn removed_file(&self) -> Option<InodeId> {
         let is_in_view =
             |path: &Vec<u8>| path.split(|byte| *byte == b'/').any(|name| name == VIEWS_NAME.as_bytes());
-        if self.kind == FindingKind::Unreadable && self.path.as_ref().is_none_or(is_in_view) {
-            self.inode
-        } else {
-            None
-        }
+        let is_removed = self.kind == FindingKind::Unreadable && self.path.as_ref().is_none_or(is_in_view);
+        if is_removed { self.inode } else { None }
     }
 }
 

@@ -72,10 +72,8 @@ impl SlotMovesService {
         sessions: &[u64],
     ) -> Result<(), Status> {
         for sessions in sessions.chunks(REGISTRATIONS_MAX) {
-            let mut calls = Vec::new();
-            for session in sessions {
-                calls.push(self.sessions.with_session((group, handle.clone()), SessionId(*session)));
-            }
+            let register = |session| self.sessions.with_session((group, handle.clone()), SessionId(session));
+            let calls = Vec::from_iter(sessions.iter().copied().map(register));
             let mut failures = join_all(calls).await.into_iter().filter_map(Result::err);
             failures.find(|status| status.code != Code::UnknownSession).map_or(Ok(()), Err)?;
         }

@@ -9,7 +9,6 @@ use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::volumes::VolumeImage;
 use mooseng_net::rpc::Status;
-use mooseng_net::slot_map::wrong_group;
 use mooseng_volume::{BATCH_BYTES_MAX, VolumeError, VolumeReply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -95,11 +94,7 @@ impl CalledVolume<'_> {
             return Ok(piece.await);
         }
         // The image must have the `Add` that the caller has just committed.
-        let (_, _, state) = self.server.confirmed(self.group).await?;
-        let slot = self.volume.slot();
-        if !state.layout.owns_slot(slot) {
-            return Err(wrong_group(slot, state.layout.ownership(slot)));
-        }
+        let state = self.confirmed_state().await?;
         if number != 0 {
             return Ok(GONE);
         }
