@@ -1,7 +1,7 @@
 //! The `Cluster` service, used by operators and by joining servers.
 
 use super::replicas::HostedReplica;
-use crate::{MetaServer, is_wildcard};
+use crate::{Service, is_wildcard};
 use mooseng_core::env::{Address, Body};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
@@ -20,14 +20,8 @@ use mooseng_net::proto::cluster::{
 };
 use mooseng_net::proto::raft::ReplicaState;
 use mooseng_net::rpc::{Call, Code, Status};
-use std::sync::Arc;
 
-#[derive(Clone)]
-pub(super) struct ClusterService {
-    pub(super) server: Arc<MetaServer>,
-}
-
-impl ClusterService {
+impl Service {
     /// The replica of a group that an operator names. No retry helps if there is no such group.
     fn replica(&self, group: u64) -> Result<FileServiceHandle, Status> {
         match self.server.replicas.get(GroupId(group)) {
@@ -48,44 +42,31 @@ impl ClusterService {
             Some(HostedReplica::Serving(handle)) => match handle.view().await {
                 Ok(view) => {
                     let quiescent = self.server.presence.lock().is_quiescent(group);
-                    GroupStatus {
-                        inodes: self.inodes(&handle).await,
-                        quiescent,
-                        ..group_status(group, &view)
-                    }
+                    let inodes = handle.copy().await.ok().map(|(_, state)| state.inodes_count() as u64);
+                    GroupStatus { inodes, quiescent, ..group_status(group, &view) }
                 }
                 Err(_) => state(ReplicaState::Unspecified),
             },
         }
     }
 
-    async fn inodes(&self, handle: &FileServiceHandle) -> Option<u64> {
-        Some(handle.copy().await.ok()?.1.inodes_count() as u64)
-    }
-
     async fn cluster_groups(&self) -> Vec<ClusterGroup> {
-        let (root, map) = (self.server.copy_root().await, self.server.slot_map());
+        let server = &self.server;
+        let root = server.copy_root().await.map(|(_, state)| state);
+        let map = server.slot_map();
         let slots = map.slots.counts();
-        let groups = map.servers.iter().map(|(group, all)| ClusterGroup {
-            group: group.0,
-            slots: slots.get(group).copied().unwrap_or(0),
-            servers: self
-                .server
-                .reported_servers(*group)
-                .as_ref()
-                .unwrap_or(all)
-                .iter()
-                .map(Address::to_string)
-                .collect(),
-            leaving: self.server.known_groups.removal(*group).is_some(),
-            memory_bytes: root
-                .as_ref()
-                .and_then(|(_, root)| self.server.weight_of(*group, root))
-                .map_or(0, |weight| weight.memory),
-            pinned: root
-                .as_ref()
-                .and_then(|(_, root)| root.layout.placement(*group))
-                .is_some_and(|one| !one.pinned.is_empty()),
+        let groups = map.servers.iter().map(|(group, all)| {
+            let reported = server.reported_servers(*group);
+            let weight = root.as_ref().and_then(|root| server.weight_of(*group, root));
+            let placement = root.as_ref().and_then(|root| root.layout.placement(*group));
+            ClusterGroup {
+                group: group.0,
+                slots: slots.get(group).copied().unwrap_or(0),
+                servers: reported.as_ref().unwrap_or(all).iter().map(Address::to_string).collect(),
+                leaving: server.known_groups.removal(*group).is_some(),
+                memory_bytes: weight.map_or(0, |weight| weight.memory),
+                pinned: placement.is_some_and(|placement| !placement.pinned.is_empty()),
+            }
         });
         groups.collect()
     }
@@ -93,16 +74,13 @@ impl ClusterService {
 
 fn group_status(group: GroupId, view: &GroupView) -> GroupStatus {
     let raw = |replicas: Vec<ReplicaId>| replicas.into_iter().map(|replica| replica.0).collect();
-    let (leader, leader_address) = match &view.leader {
-        Some((leader, address)) => (leader.0, address.as_ref().map(|address| address.as_str().to_owned())),
-        None => (0, None),
-    };
+    let leader_address = view.leader.as_ref().and_then(|(_, address)| address.as_ref());
     GroupStatus {
         group: group.0,
         replica: view.answer.replica.map_or(0, |replica| replica.0),
         state: view.answer.health as i32,
-        leader,
-        leader_address: leader_address.unwrap_or_default(),
+        leader: view.leader.as_ref().map_or(0, |(leader, _)| leader.0),
+        leader_address: leader_address.map(|address| address.as_str().to_owned()).unwrap_or_default(),
         term: view.answer.term,
         commit: view.committed,
         applied: view.applied,
@@ -137,33 +115,22 @@ fn replica(raw: u64) -> Result<ReplicaId, Status> {
     Ok(ReplicaId(raw))
 }
 
-async fn allocate_replica(
-    handle: &FileServiceHandle,
-    server: ServerId,
-    nonce: [u8; 16],
-) -> Result<ReplicaId, Status> {
-    match handle.propose(CommandKind::AllotReplica { server, nonce }).await? {
-        (Reply::Replica { replica }, _) => Ok(replica),
-        (other, _) => Err(Status::new(Code::Internal, format!("expected a replica id, got {other:?}"))),
-    }
-}
-
-impl Cluster for ClusterService {
+impl Cluster for Service {
     async fn status(&self, _: Call, _: StatusRequest) -> Result<StatusReply, Status> {
         let mut groups = Vec::new();
         for group in self.server.replicas.groups() {
             groups.push(self.status_of(group).await);
         }
-        let identity = self.server.identity;
-        let build = self.server.config.rpc.build.to_owned();
+
         let (disk_bytes, disk_bytes_free) = self.server.disk.total_and_free().unwrap_or_default();
-        let (cluster, server) = (identity.cluster.0, identity.server.0);
+
         let cluster_groups = self.cluster_groups().await;
         let condition = Some(self.server.conditions.lock().own());
+
         Ok(StatusReply {
-            cluster,
-            server,
-            build,
+            cluster: self.server.identity.cluster.0,
+            server: self.server.identity.server.0,
+            build: self.server.config.rpc.build.to_owned(),
             groups,
             disk_bytes,
             disk_bytes_free,
@@ -202,7 +169,10 @@ impl Cluster for ClusterService {
             self.server.leading_group(GroupId(request.group), handle.clone()).await?;
             self.server.hosts.connect_back(server, None, &address).await?;
         }
-        let replica = allocate_replica(&handle, server, nonce).await?;
+        let (reply, _) = handle.propose(CommandKind::AllotReplica { server, nonce }).await?;
+        let Reply::Replica { replica } = reply else {
+            return Err(Status::new(Code::Internal, format!("expected a replica id, got {reply:?}")));
+        };
         let newcomer = Newcomer { replica, server, address, auto_promote: true };
         let request = MemberRequest::Admit(newcomer);
         let index = handle.ask(Lane::Request, |reply| Input::Membership { request, reply }).await?;

@@ -278,8 +278,7 @@ fn services(server: &Arc<MetaServer>) -> impl rpc::Handler + use<> {
     let service = || Service { server: server.clone() };
     let raft = RaftHandler::new(service());
     let metadata = MetadataHandler::new(namespace::MetadataService { server: server.clone() });
-    let cluster = ClusterHandler::new(cluster::ClusterService { server: server.clone() });
-    let rare = (cluster, AdminHandler::new(service()));
+    let rare = (ClusterHandler::new(service()), AdminHandler::new(service()));
     let rare = (rare, DrainHandler::new(server.drains.clone()));
     let rare = (rare, HostsHandler::new(server.hosts.clone()));
     let rare = (rare, ExportsHandler::new(service()));
