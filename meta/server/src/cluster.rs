@@ -121,12 +121,9 @@ impl Cluster for Service {
         for group in self.server.replicas.groups() {
             groups.push(self.status_of(group).await);
         }
-
         let (disk_bytes, disk_bytes_free) = self.server.disk.total_and_free().unwrap_or_default();
-
         let cluster_groups = self.cluster_groups().await;
         let condition = Some(self.server.conditions.lock().own());
-
         Ok(StatusReply {
             cluster: self.server.identity.cluster.0,
             server: self.server.identity.server.0,

@@ -277,7 +277,7 @@ struct Service {
 fn services(server: &Arc<MetaServer>) -> impl rpc::Handler + use<> {
     let service = || Service { server: server.clone() };
     let raft = RaftHandler::new(service());
-    let metadata = MetadataHandler::new(namespace::MetadataService { server: server.clone() });
+    let metadata = MetadataHandler::new(service());
     let rare = (ClusterHandler::new(service()), AdminHandler::new(service()));
     let rare = (rare, DrainHandler::new(server.drains.clone()));
     let rare = (rare, HostsHandler::new(server.hosts.clone()));

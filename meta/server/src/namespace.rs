@@ -7,8 +7,8 @@ mod locations;
 pub(crate) use locations::{Locate, Locations};
 
 use super::exports::{no_export, requester};
-use crate::MetaServer;
 use crate::volumes::{VolumeSafety, given_plan, with_terms};
+use crate::{MetaServer, Service};
 use futures::TryFutureExt;
 use mooseng_core::id::{GroupId, SessionId, Slot, VolumeId};
 use mooseng_core::lease::Poll;
@@ -37,11 +37,6 @@ use mooseng_net::slot_map::wrong_group;
 use std::sync::Arc;
 use std::time::Duration;
 
-#[derive(Clone)]
-pub(super) struct MetadataService {
-    pub(super) server: Arc<MetaServer>,
-}
-
 /// Sends a read to a group. Returns its reply, and the term for which the session must attach (0 if none).
 pub(super) async fn read_at(
     group: FileServiceHandle,
@@ -56,7 +51,7 @@ pub(super) async fn read_at(
     })
 }
 
-impl MetadataService {
+impl Service {
     /// Like [`read_at`], for a request that may name directories.
     async fn read(
         &self,
@@ -241,7 +236,7 @@ impl Route<'_> {
     }
 }
 
-impl Metadata for MetadataService {
+impl Metadata for Service {
     async fn open_session(
         &self,
         call: Call,
@@ -338,7 +333,6 @@ impl Metadata for MetadataService {
             caller,
             plan,
         };
-
         let client = ClientState {
             requester: requester.clone(),
             epoch: request.lease_epoch,

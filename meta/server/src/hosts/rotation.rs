@@ -230,7 +230,6 @@ impl HostsService {
         state: &State,
     ) -> Result<RotationStatusReply, Status> {
         let signing = &state.hosts.authority().ok_or_else(super::signer::no_authority)?.certificate;
-
         let (record, awaited) = (state.hosts.rotation(), self.authority.progress.lock().awaited(state));
         // Without a master key, no task takes the next step.
         let stuck = (self.config.master_keys.is_empty()

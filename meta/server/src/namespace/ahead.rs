@@ -1,6 +1,6 @@
 //! Serves one call that opens several files and maps them. Each file takes the way of a single open and a single query.
 
-use super::MetadataService;
+use crate::Service;
 use futures::future::join_all;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Caller, Outcome, Query, Refusal};
@@ -15,7 +15,7 @@ const FILES_MAX: usize = 64;
 /// Max size of the maps in a reply. They include inline data.
 const MAPS_BYTES_MAX: usize = 512 << 10;
 
-impl MetadataService {
+impl Service {
     /// Fails only if the first file does, so that the client learns of another leader or group.
     pub(super) async fn open_ahead(
         &self,

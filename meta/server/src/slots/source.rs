@@ -81,7 +81,6 @@ impl SlotMovesService {
         }
         let begin = SlotCommand::Begin { target, slots: batch.slots.iter().copied().collect() };
         let (Reply::Done, index) = handle.propose(begin.into()).await? else { return Err(busy()) };
-
         let sender = Sender {
             moves: self,
             handle,
