@@ -38,7 +38,7 @@ fn ask(tool: &str, flags: &str, path: &Path) -> Result<Option<String>, CliError>
     }
     let text = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
     let last = text.lines().last().unwrap_or("no message");
-    Err(problem(path, format!("{tool} has failed ({last}); unless this is MooseFS, use `file import`")))
+    Err(problem(path, format!("{tool} has failed ({last}); unless this is MooseFS, omit --moosefs")))
 }
 
 /// The goal or storage class of `top`, and of each file or directory that has another than its parent.
