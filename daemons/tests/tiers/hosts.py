@@ -85,7 +85,7 @@ def a_frozen_disk_stops_no_other(cluster):
     writer = verifying_writer(cluster.point)
     writer.wait_for_progress(1)
     with frozen(host.root / "ext4"):
-        host.wait_for_disks(["alive"] * 3 + ["stalled"])
+        host.wait_for_disks(["alive"] * 3 + ["hung"])
         assert f"hangs in {host.root}/ext4" in cluster.status()
         old = host.servers["chunk"]
         old.send_signal(signal.SIGUSR2)

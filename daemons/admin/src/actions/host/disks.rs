@@ -2,13 +2,14 @@
 
 use crate::action::Outcome;
 use crate::context::Admin;
+use crate::disks::trouble;
 use crate::error::Result;
 use crate::words::{human_size, liveness_name, or_dash, present, table};
 use clap::Args;
 use mooseng_core::label::DiskKind;
 use mooseng_core::placement::host_of;
 use mooseng_net::proto::admin::ChunkServerHealth;
-use mooseng_net::proto::cluster::{ChunkServerLiveness, DiskState};
+use mooseng_net::proto::cluster::ChunkServerLiveness;
 use mooseng_net::proto::hosts::HostStatus;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -57,13 +58,9 @@ impl ListedDisk {
         let listed = hosts
             .iter()
             .find_map(|host| Some((host, host.disks.iter().find(|own| own.server == disk.server)?)));
-        let state = match disk.condition.as_ref().map(|condition| condition.state()) {
-            Some(DiskState::Opening) => "opening",
-            Some(DiskState::Stalled) => "stalled",
-            Some(DiskState::Failed) => "failed",
-            _ if disk.draining && disk.liveness() == ChunkServerLiveness::Alive => "draining",
-            _ => liveness_name(disk.liveness()),
-        };
+        let is_draining = disk.draining && disk.liveness() == ChunkServerLiveness::Alive;
+        let state =
+            trouble(disk).unwrap_or(if is_draining { "draining" } else { liveness_name(disk.liveness()) });
         Self {
             host: listed.map_or(host_of(&disk.address), |(host, _)| host.name.as_str()).to_owned(),
             server: disk.server,
