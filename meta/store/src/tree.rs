@@ -149,20 +149,14 @@ impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, L
         if !self.contains(key) {
             return None;
         }
-        let (_, value) = self.shrink_leaf(key, |pairs| pairs.remove::<LEAF>(node::position_of(pairs, key)));
-        self.length -= 1;
-        Some(value)
-    }
-
-    /// Lets `remove` take pairs from the leaf with this key, and then drops or merges nodes.
-    fn shrink_leaf<T>(&mut self, key: &K, remove: impl FnOnce(&mut Slots<(K, V)>) -> T) -> T {
         let root = self.root.as_mut().expect("the tree has the key");
-        let removed = node::shrink_leaf::<K, V, T, LEAF, FAN>(root, key, remove);
+        let value = node::remove::<K, V, LEAF, FAN>(root, key);
         while let TreeNode::Branch(children) = root
             && children.len() == 1
         {
             *root = children[0].1.clone();
         }
-        removed
+        self.length -= 1;
+        Some(value)
     }
 }

@@ -85,17 +85,16 @@ pub(super) fn insert<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usi
     }
 }
 
-/// Lets `remove` take pairs from the leaf with this key. The node may become empty; the caller handles that.
-pub(super) fn shrink_leaf<K: Ord + Clone, V: Clone, T, const LEAF: usize, const FAN: usize>(
+/// Removes a key that exists. The node may become empty; the caller handles that.
+pub(super) fn remove<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize>(
     node: &mut TreeNode<K, V>,
     key: &K,
-    remove: impl FnOnce(&mut Slots<(K, V)>) -> T,
-) -> T {
+) -> V {
     match node {
-        TreeNode::Leaf(pairs) => remove(pairs),
+        TreeNode::Leaf(pairs) => pairs.remove::<LEAF>(position_of(pairs, key)).1,
         TreeNode::Branch(children) => {
             let at = child_of(children, key);
-            let removed = shrink_leaf::<K, V, T, LEAF, FAN>(&mut children.item_mut(at).1, key, remove);
+            let removed = remove::<K, V, LEAF, FAN>(&mut children.item_mut(at).1, key);
             rebalance::<K, V, LEAF, FAN>(children, at);
             removed
         }
