@@ -138,23 +138,17 @@ impl State {
         HeldBackups { map_index: self.applied(), backups: backups.chain(points).collect() }
     }
 
-    /// Holds the backup that is being restored, and no other. The lost history may have released the others.
-    fn hold_only(&mut self, index: u64, time: WallTime) {
-        if self.layout.group() == GroupId::ROOT {
-            self.backups.records = SmallTable::default();
-            self.backups.records.insert(index, BackupRecord { stage: BackupStage::Complete, time });
-        }
-        self.backups.end(&self.scalars, &HeldBackups { map_index: u64::MAX, backups: [index].into() });
-        self.hold_for_backup(index);
-        for (slice, _) in self.data.held().clone().iter() {
-            self.data.free(&self.backups, *slice);
-        }
-    }
-
-    /// Ends the holds that the lost history may have released, after the restore of a point.
-    fn hold_nothing(&mut self) {
+    /// Holds the backup that is being restored, or none for a point. The lost history may have released the others.
+    fn hold_only(&mut self, backup: Option<(u64, WallTime)>) {
         self.backups.records = SmallTable::default();
-        self.backups.end(&self.scalars, &HeldBackups { map_index: u64::MAX, backups: [].into() });
+        let backups = backup.iter().map(|(index, _)| *index).collect();
+        self.backups.end(&self.scalars, &HeldBackups { map_index: u64::MAX, backups });
+        if let Some((index, time)) = backup {
+            if self.layout.group() == GroupId::ROOT {
+                self.backups.records.insert(index, BackupRecord { stage: BackupStage::Complete, time });
+            }
+            self.hold_for_backup(index);
+        }
         for (slice, _) in self.data.held().clone().iter() {
             self.data.free(&self.backups, *slice);
         }

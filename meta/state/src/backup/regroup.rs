@@ -109,10 +109,8 @@ pub fn regroup(mut copies: Vec<GroupCopy>, groups: Option<u16>, now: WallTime) -
     let keys_of_other_masters = keys.unite(&mut states);
     for state in &mut states {
         state.end_saving();
-        match backup {
-            Some(_) if is_point => state.hold_nothing(),
-            Some((index, time)) => state.hold_only(index, time),
-            None => {}
+        if backup.is_some() {
+            state.hold_only(if is_point { None } else { backup });
         }
     }
 
@@ -262,7 +260,6 @@ fn forget_old_groups(state: &mut State) {
     }
     state.delegations.forget_ended();
     state.backups.points = Default::default();
-    state.layout.forget_groups();
     state.transactions.forget_commits();
     state.moves.forget_all();
     state.staged = Default::default();

@@ -48,7 +48,8 @@ impl Layout {
     pub(crate) fn become_root_group(&mut self, groups: u16) {
         let membership = Membership { group: GroupId::ROOT, groups, map_index: 0 };
         assert!(membership.is_valid(), "{groups} groups");
-        self.moved_slots = Default::default();
+        // All other tables refer to the number or the log of an old group.
+        *self = Self { replicas: std::mem::take(&mut self.replicas), ..Self::default() };
         self.membership.insert((), membership);
         self.rebuild_owners();
     }
@@ -130,14 +131,6 @@ impl Layout {
 
     pub(crate) fn forget_replicas(&mut self) {
         self.replicas = SmallTable::default();
-    }
-
-    /// Drops all that refers to the number or the log of a group.
-    pub(crate) fn forget_groups(&mut self) {
-        self.added_groups = SmallTable::default();
-        self.placed_leaders = SmallTable::default();
-        self.placements = SmallTable::default();
-        self.removals = SmallTable::default();
     }
 }
 
