@@ -28,7 +28,11 @@ pub(crate) fn rewrite(state: &mut State, ctx: &ApplyContext<'_>, old: SliceId, n
     if old.slot() != new.slice.slot() {
         return Err(Refusal::Invalid);
     }
-    rules::check_rewritten(state, ctx.session, new)?;
+    rules::check_replacement(state, ctx.session, new)?;
+    // Unlike a commit, a rewrite needs all parts.
+    if new.parts.contains(&None) {
+        return Err(Refusal::NoSpace);
+    }
     let Some(record) = state.data.rewritable(old).cloned() else {
         state.make_live(new);
         state.data.release(&state.backups, new.slice);

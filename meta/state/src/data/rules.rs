@@ -49,27 +49,15 @@ pub(crate) fn check(
     slices.iter().try_for_each(|info| check_parts(state, info))
 }
 
-/// Validates a slice that replaces inline slices.
-pub(super) fn check_stored(state: &State, session: SessionId, info: &NewSlice) -> Result<(), Refusal> {
-    if info.is_inline() || !is_well_formed(info) {
-        return Err(Refusal::Invalid);
-    }
-    if !may_commit(state, session, info.slice) {
-        return Err(Refusal::NotPending);
-    }
-    check_parts(state, info)
-}
-
-/// Validates a slice that replaces a stored one. It needs all its parts, and only it may be in a bucket.
-pub(super) fn check_rewritten(state: &State, session: SessionId, info: &NewSlice) -> Result<(), Refusal> {
+/// Validates a slice that replaces inline slices or a stored one.
+pub(super) fn check_replacement(state: &State, session: SessionId, info: &NewSlice) -> Result<(), Refusal> {
     if info.is_inline() || !is_consistent(info) {
         return Err(Refusal::Invalid);
     }
     if !may_commit(state, session, info.slice) {
         return Err(Refusal::NotPending);
     }
-    check_parts(state, info)?;
-    if info.parts.contains(&None) { Err(Refusal::NoSpace) } else { Ok(()) }
+    check_parts(state, info)
 }
 
 /// May this session make the slice live?

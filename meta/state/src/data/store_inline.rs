@@ -17,10 +17,10 @@ pub(crate) fn store_inline(
 ) -> Outcome {
     let slot = slice.slice.slot();
     let one_slot = places.iter().all(|place| place.inline.slot() == slot);
-    if !(1..=COMMIT_EXTENTS_MAX).contains(&places.len()) || !one_slot {
+    if !(1..=COMMIT_EXTENTS_MAX).contains(&places.len()) || !one_slot || slice.format.in_bucket {
         return Err(Refusal::Invalid);
     }
-    rules::check_stored(state, ctx.session, slice)?;
+    rules::check_replacement(state, ctx.session, slice)?;
     state.make_live(slice);
     state.mark_stored(slice.slice, places);
     for InlinePlace { inline, offset } in places {
