@@ -74,16 +74,16 @@ impl Backups {
     pub(crate) fn first_slice(&self) -> u64 {
         self.generation.get(&()).map_or(1, |generation| generation.first_slice)
     }
+
+    /// Gives an added group its generation. It logs the confirmation itself, because only some founders may know of it.
+    pub(crate) fn inherit_generation(&mut self, root: &Self) {
+        if let Some(generation) = root.generation.get(&()) {
+            self.generation.insert((), Generation { is_confirmed: false, ..*generation });
+        }
+    }
 }
 
 impl State {
-    /// Gives an added group its generation. It logs the confirmation itself, because only some founders may know of it.
-    pub(crate) fn inherit_generation(&mut self, root: &State) {
-        if let Some(generation) = root.backups.generation.get(&()) {
-            self.backups.generation.insert((), Generation { is_confirmed: false, ..*generation });
-        }
-    }
-
     pub fn session_origin(&self, session: SessionId) -> SessionOrigin {
         if self.backups.generation.get(&()).is_some_and(|generation| session.0 < generation.first_session) {
             plant!("mount-outlives-restore", SessionOrigin::Earlier, SessionOrigin::Current)

@@ -133,8 +133,8 @@ pub(super) fn check_slices(state: &State) -> Result<(), String> {
         }
     }
     check_usage(state)?;
-    state.check_part_index()?;
-    state.check_formats()?;
+    state.data.check_part_index()?;
+    state.data.check_formats()?;
     state.data.check_aliases()?;
     if let Some((slice, _)) =
         state.data.slice_marks().iter().find(|(slice, _)| state.data.resolve_record(**slice).is_none())

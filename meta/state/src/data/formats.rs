@@ -1,6 +1,6 @@
 //! The slices of each format, and their totals. Derived from the live slices, slot by slot. It knows no definition.
 
-use crate::{Data, Live, State, fields};
+use crate::{Data, Live, fields};
 use mooseng_core::class::SliceFormat;
 use mooseng_core::id::SliceId;
 use mooseng_meta_store::summand;
@@ -74,20 +74,18 @@ impl Data {
             self.first_ids.insert(alias.0, *first);
         }
     }
-}
 
-impl State {
     /// Checks the indexes, and that exactly the slices with a key version have a key.
     pub(crate) fn check_formats(&self) -> Result<(), String> {
-        let sealed = self.data.live.iter().filter(|(_, live)| live.format().key.is_some());
-        if !sealed.map(|(slice, _)| slice).eq(self.data.slice_keys.iter().map(|(slice, _)| slice)) {
+        let sealed = self.live.iter().filter(|(_, live)| live.format().key.is_some());
+        if !sealed.map(|(slice, _)| slice).eq(self.slice_keys.iter().map(|(slice, _)| slice)) {
             return Err("an encrypted slice has no key, or a key has no such slice".into());
         }
         let mut rebuilt = self.clone();
-        rebuilt.data.rebuild_format_indexes();
-        let [own, expected] = [self, &rebuilt]
-            .map(|state| state.data.format_slices.partitions().flat_map(|(_, sets)| sets.iter()));
-        if own.eq(expected) && self.data.format_totals == rebuilt.data.format_totals {
+        rebuilt.rebuild_format_indexes();
+        let [own, expected] =
+            [self, &rebuilt].map(|data| data.format_slices.partitions().flat_map(|(_, sets)| sets.iter()));
+        if own.eq(expected) && self.format_totals == rebuilt.format_totals {
             return Ok(());
         }
         Err("the index of formats differs from the live slices".into())

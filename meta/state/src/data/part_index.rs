@@ -147,25 +147,24 @@ impl Data {
         (self.part_totals, self.class_totals, self.server_slices) = Default::default();
         self.live.clone().iter().for_each(|(slice, live)| self.index_slice(*slice, live));
     }
+
+    pub(crate) fn check_part_index(&self) -> Result<(), String> {
+        let mut rebuilt = self.clone();
+        rebuilt.rebuild_part_index();
+        let [own, expected] =
+            [self, &rebuilt].map(|data| data.server_slices.partitions().flat_map(|(_, sets)| sets.iter()));
+        let has_same_totals =
+            self.part_totals == rebuilt.part_totals && self.class_totals == rebuilt.class_totals;
+        if own.eq(expected) && has_same_totals {
+            return Ok(());
+        }
+        Err("the index of parts differs from the live slices".into())
+    }
 }
 
 impl State {
     /// The number of live slices on chunk servers, held ones included.
     pub fn stored_slices(&self) -> u64 {
         self.data.live.len().saturating_sub(self.data.inline.len() + self.remote_slices_count()) as u64
-    }
-
-    pub(crate) fn check_part_index(&self) -> Result<(), String> {
-        let mut rebuilt = self.clone();
-        rebuilt.data.rebuild_part_index();
-        let [own, expected] = [self, &rebuilt]
-            .map(|state| state.data.server_slices.partitions().flat_map(|(_, sets)| sets.iter()));
-        if own.eq(expected)
-            && self.data.part_totals == rebuilt.data.part_totals
-            && self.data.class_totals == rebuilt.data.class_totals
-        {
-            return Ok(());
-        }
-        Err("the index of parts differs from the live slices".into())
     }
 }

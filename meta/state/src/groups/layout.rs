@@ -192,7 +192,7 @@ impl State {
         state.config.level = *level;
         let unused = founders.iter().map(|(replica, _)| replica.0.saturating_add(1));
         state.scalars.next_replica = unused.fold(state.scalars.next_replica, u64::max);
-        state.inherit_generation(self);
+        state.backups.inherit_generation(&self.backups);
         Some(state)
     }
 }
