@@ -185,8 +185,9 @@ pub(super) fn lengthen(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId
 /// Must `op` wait until some of its file's cuts are deleted? Cuts per file are limited because an operation
 /// also spends time on each of them. It also waits while it would have too much to save for snapshots.
 pub(super) fn has_to_wait(state: &State, op: &Op, cuts_max: u32) -> bool {
-    file_to_cut(op)
-        .is_some_and(|inode| state.has_cuts_at_least(inode, cuts_max) || state.waits_to_save(op, cuts_max))
+    let Some(inode) = file_to_cut(op) else { return false };
+    let cuts = || state.data.cuts_in(inode, 0, u64::MAX).take(cuts_max as usize).count();
+    (state.has_cuts() && cuts() == cuts_max as usize) || state.waits_to_save(op, cuts_max)
 }
 
 /// The file to which `op` may add cuts.

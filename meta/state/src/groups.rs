@@ -82,7 +82,11 @@ pub(super) fn apply(
         GroupCommand::Layout(command) => state.layout.apply_layout(&state.config, &state.scalars, command)?,
         GroupCommand::Snapshots(command) => state.apply_snapshots(command)?,
         GroupCommand::Prepare(prepare) => return Ok(prepare::prepare(state, prepare)),
-        GroupCommand::Close => state.close()?,
+        GroupCommand::Close if !state.may_close() => return Err(Refusal::Conflict),
+        GroupCommand::Close => {
+            let closed = crate::Removal::Closed { sessions_below: state.next_session() };
+            state.layout.removals.insert(state.layout.group(), closed);
+        }
         GroupCommand::Slots(SlotCommand::Stage { .. }) if state.layout.is_closed() => {
             return Err(Refusal::Conflict);
         }

@@ -87,7 +87,11 @@ pub(crate) fn apply(state: &mut State, command: &UndoCommand) {
             verdicts.iter().for_each(|(key, needed_by)| state.undo.judge_record(*key, *needed_by));
             state.merge_dropped_records(work_left);
         }
-        UndoCommand::End { scope, through } => state.end_snapshot_numbers(*scope, *through),
+        UndoCommand::End { scope, through } => {
+            // A volume that has left has no numbers here, and must get none.
+            let ended = state.undo.snapshot_numbers(*scope).current.min(*through);
+            state.raise_snapshot_numbers(*scope, Numbers { ended, ..Numbers::default() });
+        }
         UndoCommand::Merge => state.merge_dropped_records(work_left),
         UndoCommand::Save { file, ranges } => {
             for (start, end) in ranges {

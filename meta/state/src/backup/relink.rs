@@ -134,9 +134,8 @@ impl Namespace<'_> {
         let directory = root.next_id(0, IdKind::Directory, InodeId::ROOT.slot());
         let directory = directory.ok_or("no inode number is left for lost+found")?;
         root.namespace.reserve_id(directory);
-        self.owner(directory)
-            .namespace
-            .insert_inode(directory, Inode::directory(InodeId::ROOT, 0o700, 0, 0, now));
+        let record = Inode::directory(InodeId::ROOT, 0o700, 0, 0, now);
+        self.owner(directory).namespace.insert_inode(directory, record);
         let name = self.add_name(InodeId::ROOT, LOST_AND_FOUND, directory, FileKind::Directory);
         self.report.found.push((name, inodes.len()));
         for (inode, kind) in inodes {

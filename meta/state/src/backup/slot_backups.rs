@@ -33,12 +33,6 @@ impl HeldBackups {
 }
 
 impl Backups {
-    fn add_slot_backup(&mut self, slot: u16, backup: u64, counter: u64) {
-        let mut record = self.slot_backups.get(&slot).cloned().unwrap_or_default();
-        record.0.insert(backup, counter);
-        self.slot_backups.insert(slot, record);
-    }
-
     fn of_slot(&self, slot: u16) -> impl Iterator<Item = (u64, u64)> {
         let record = self.slot_backups.get(&slot);
         record.into_iter().flat_map(|record| &record.0).map(|(backup, counter)| (*backup, *counter))
@@ -83,8 +77,10 @@ impl Backups {
 impl State {
     /// Holds the slices that this group has granted so far.
     pub(crate) fn hold_for_backup(&mut self, backup: u64) {
-        for (slot, next) in self.data.slice_counters().clone().iter() {
-            self.backups.add_slot_backup(*slot, backup, next.0);
+        for (slot, next) in self.data.slice_counters().iter() {
+            let mut record = self.backups.slot_backups.get(slot).cloned().unwrap_or_default();
+            record.0.insert(backup, next.0);
+            self.backups.slot_backups.insert(*slot, record);
         }
     }
 

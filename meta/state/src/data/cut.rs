@@ -206,12 +206,6 @@ impl State {
         )
     }
 
-    /// Does this file have `count` cuts or more?
-    pub(crate) fn has_cuts_at_least(&self, inode: InodeId, count: u32) -> bool {
-        self.has_cuts()
-            && self.data.cuts_in(inode, 0, u64::MAX).take(count as usize).count() == count as usize
-    }
-
     /// Removes a range from a file, but only hides most of its extents for later deletion. No extent may
     /// cross the start of the range. Returns how many bytes extents covered in the range.
     pub(crate) fn cut_later(&mut self, inode: InodeId, from: u64, to: u64) -> u64 {

@@ -258,10 +258,6 @@ impl Data {
         }
     }
 
-    pub(crate) fn rebuild_pending_index(&mut self) {
-        self.index_pending(&self.pending.partitions().map(|(slot, _)| slot).collect());
-    }
-
     pub(crate) fn extents_count_of(&self, file: InodeId) -> u64 {
         self.extents.count_of(file)
     }
@@ -394,6 +390,7 @@ impl State {
 
     /// Rebuilds the values derived from extents and slices, after an image is restored.
     pub(crate) fn rebuild_derived(&mut self) {
+        self.data.index_pending(&self.data.pending.partitions().map(|(slot, _)| slot).collect());
         self.layout.rebuild_owners();
         self.volumes.decode_federation();
         self.transactions.rebuild_indexes();

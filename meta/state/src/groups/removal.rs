@@ -84,14 +84,4 @@ impl State {
             && self.transactions.commit_records_table().is_empty()
             && !self.quotas.has_border_work()
     }
-
-    pub(super) fn close(&mut self) -> Result<(), Refusal> {
-        if !self.may_close() {
-            return Err(Refusal::Conflict);
-        }
-        self.layout
-            .removals
-            .insert(self.layout.group(), Removal::Closed { sessions_below: self.next_session() });
-        Ok(())
-    }
 }

@@ -15,10 +15,6 @@ use std::sync::Arc;
 #[error("image refused: {0}")]
 pub struct ImageError(pub String);
 
-fn refuse<T>(reason: impl Into<String>) -> Result<T, ImageError> {
-    Err(ImageError(reason.into()))
-}
-
 /// Restores the state from a complete image.
 pub fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<State, ImageError> {
     let mut restorer = Restorer::default();
@@ -42,7 +38,7 @@ impl Restorer {
     /// Adds the next chunk. After an error, all further chunks are refused.
     pub fn chunk(&mut self, chunk: &[u8]) -> Result<(), ImageError> {
         if self.refused {
-            return refuse("an earlier chunk was refused");
+            return Err(ImageError("an earlier chunk was refused".into()));
         }
         let ordinal = self.chunks;
         let result = self.decode_chunk(chunk);
@@ -54,14 +50,13 @@ impl Restorer {
     /// Returns the state if the image is complete and its hash matches.
     pub fn finish(self) -> Result<State, ImageError> {
         let (Some(mut state), Some(hash), false) = (self.state, self.hash, self.refused) else {
-            return refuse(format!("truncated after {} chunks: no trailer", self.chunks));
+            return Err(ImageError(format!("truncated after {} chunks: no trailer", self.chunks)));
         };
         if state.hash() != hash {
-            return refuse("the state hash does not match the trailer");
+            return Err(ImageError("the state hash does not match the trailer".into()));
         }
         state.check_staged().map_err(ImageError)?;
         state.sessions.rebuild_indexes().map_err(|field| ImageError(format!("invalid {field}")))?;
-        state.data.rebuild_pending_index();
         state.rebuild_derived();
         Ok(state)
     }

@@ -86,10 +86,4 @@ impl State {
         }
         self.begin_saving();
     }
-
-    pub(super) fn end_snapshot_numbers(&mut self, scope: Option<VolumeId>, through: SnapshotNumber) {
-        // A volume that has left has no numbers here, and must get none.
-        let ended = through.min(self.undo.snapshot_numbers(scope).current);
-        self.raise_snapshot_numbers(scope, Numbers { ended, ..Numbers::default() });
-    }
 }

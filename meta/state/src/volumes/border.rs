@@ -64,23 +64,18 @@ impl State {
 
     /// Other regions may know of changes and votes that a restored state has lost.
     pub(crate) fn mark_members_restored(&mut self) {
-        for volume in self.volumes.ids() {
-            self.change_member(volume, |member| {
-                if member.phase != Phase::Dropped {
-                    plant!("restore-keeps-member-id", member.phase = Phase::Restored, ());
-                }
-            });
-            self.forget_log_positions(volume);
-        }
-    }
-
-    /// A restore counts each slot's owners from 1 again, so the positions of a moved volume would lie in the future.
-    fn forget_log_positions(&mut self, volume: VolumeId) {
-        let Some(member) = self.volume_member(volume) else { return };
         let time = self.time();
-        let mut volume = Volume::new(self, &member, time);
-        volume.set_number(Number::ResyncedAt, 0);
-        volume.set_number(Number::DeposedAt, 0);
+        for id in self.volumes.ids() {
+            let Some(mut member) = self.volume_member(id) else { continue };
+            if member.phase != Phase::Dropped {
+                plant!("restore-keeps-member-id", member.phase = Phase::Restored, ());
+            }
+            let mut volume = Volume::new(self, &member, time);
+            member.save(&mut volume);
+            // A restore counts each slot's owners from 1 again, so a moved volume's positions would lie in the future.
+            volume.set_number(Number::ResyncedAt, 0);
+            volume.set_number(Number::DeposedAt, 0);
+        }
     }
 
     pub(crate) fn change_member(&mut self, volume: VolumeId, change: impl FnOnce(&mut Member)) {

@@ -87,11 +87,6 @@ impl View<'_> {
     pub(super) fn previous(self, inode: InodeId) -> Option<Previous> {
         self.get(Table::Previous, &[inode.raw()])
     }
-
-    pub(super) fn previous_inodes(self, limit: usize) -> Vec<InodeId> {
-        let all = self.scan::<Previous>(Table::Previous, &[], 0);
-        all.filter_map(|(inode, _)| InodeId::from_raw(inode)).take(limit).collect()
-    }
 }
 
 impl Volume<'_> {

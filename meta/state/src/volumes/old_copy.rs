@@ -46,10 +46,6 @@ impl From<OldCopyStep> for Step {
     }
 }
 
-fn no_copy() -> VolumeError {
-    VolumeError::Refused("this region has no whole copy of the volume; promote another one".into())
-}
-
 impl View<'_> {
     fn old_member(self) -> Option<OldMember> {
         self.get(Table::OldMember, &[])
@@ -92,7 +88,9 @@ impl Volume<'_> {
 
     /// Replaces all that the resync has loaded. An error changes nothing.
     pub(super) fn rebuild_old_copy(&mut self, member: &mut Member) -> Result<(), VolumeError> {
-        member.revert(&self.view().old_member().ok_or_else(no_copy)?.shared)?;
+        let line = "this region has no whole copy of the volume; promote another one";
+        let old = self.view().old_member().ok_or_else(|| VolumeError::Refused(line.into()))?;
+        member.revert(&old.shared)?;
         self.invalidate_handles();
         self.begin_clearing(Purpose::Resync);
         self.steps.push_back(OldCopyStep::Rebuild { piece: 0 }.into());

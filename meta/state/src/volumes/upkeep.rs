@@ -1,7 +1,7 @@
 //! What `Continue` does: queued steps, the ends of a resync and of a drop, and the deletion of stable history.
 
 use super::change::{context, removed_by};
-use super::clear::Purpose;
+use super::clear::{Previous, Purpose};
 use super::locks::session_key;
 use super::old_copy::OldCopyStep;
 use super::queue::Step;
@@ -127,7 +127,9 @@ impl Volume<'_> {
         if let Some(version) = self.view().expired_payload() {
             self.free_version(version);
         }
-        for inode in self.view().previous_inodes(self.work_left / 8) {
+        let previous = self.view().scan::<Previous>(Table::Previous, &[], 0);
+        let inodes = previous.filter_map(|(inode, _)| InodeId::from_raw(inode));
+        for inode in Vec::from_iter(inodes.take(self.work_left / 8)) {
             self.remove(Table::Previous, &[inode.raw()]);
             self.steps.push_back(Step::Release(Space::Previous(inode)));
         }
