@@ -107,23 +107,19 @@ fn check_namespace(state: &State, defects: &mut Defects) {
 
 /// Checks that orphans and extended attributes have an inode.
 fn check_owners(state: &State) -> Result<(), String> {
-    if let Some((id, _)) =
-        state.namespace.orphans().iter().find(|(id, _)| state.namespace.inodes().get(id).is_none())
-    {
+    let inodes = state.namespace.inodes();
+    if let Some((id, _)) = state.namespace.orphans().iter().find(|(id, _)| !inodes.contains(id)) {
         return Err(format!("the orphan {id} does not exist"));
     }
-    if let Some((key, _)) =
-        state.namespace.xattrs().iter().find(|(key, _)| state.namespace.inodes().get(&key.inode).is_none())
-    {
+    if let Some((key, _)) = state.namespace.xattrs().iter().find(|(key, _)| !inodes.contains(&key.inode)) {
         return Err(format!("{:?} has an extended attribute and does not exist", key.inode));
     }
-    let is_unmarked =
-        |inode| state.namespace.inodes().get(&inode).is_some_and(|record| !record.may_have_xattrs());
+    let is_unmarked = |inode| inodes.get(&inode).is_some_and(|record| !record.may_have_xattrs());
     if let Some((key, _)) = state.namespace.xattrs().iter().find(|(key, _)| is_unmarked(key.inode)) {
         return Err(format!("{:?} has an extended attribute and no mark for it", key.inode));
     }
     let has_attributes = |record: &Inode| record.may_have_xattrs() || record.acls.kinds().next().is_some();
-    for (id, record) in state.namespace.inodes().iter().filter(|(_, record)| has_attributes(record)) {
+    for (id, record) in inodes.iter().filter(|(_, record)| has_attributes(record)) {
         if record.xattr_kib != state.namespace.count_xattr_kib(*id) {
             return Err(format!("{id}: its extended attributes are miscounted"));
         }
@@ -174,11 +170,9 @@ fn check_entries(state: &State, defects: &mut Defects) -> BTreeMap<InodeId, Link
         counts.entry(directory).or_default().subdirectories += u32::from(entry.kind() == FileKind::Directory);
         Ok(())
     };
-    state
-        .namespace
-        .entries()
-        .iter()
-        .for_each(|(key, entry)| defects.add(key.directory, count_entry(*key, entry)));
+    for (key, entry) in state.namespace.entries().iter() {
+        defects.add(key.directory, count_entry(*key, entry));
+    }
     counts
 }
 
@@ -230,8 +224,7 @@ fn check_inode(state: &State, id: InodeId, record: &Inode, count: &LinkCounts) -
 fn check_locks(state: &State) -> Result<(), String> {
     for (inode, session, lock) in state.locks.all() {
         let is_foreign = inode.volume().is_some() && volumes::is_foreign(session);
-        if state.namespace.inodes().get(&inode).is_none() || !(is_foreign || state.sessions.contains(session))
-        {
+        if !state.namespace.inodes().contains(&inode) || !(is_foreign || state.sessions.contains(session)) {
             return Err(format!("{inode} is locked by {session}, and one of them does not exist"));
         }
         if let Some((other, _)) = state.locks.conflicting_lock(inode, session, &lock) {
@@ -243,14 +236,13 @@ fn check_locks(state: &State) -> Result<(), String> {
 
 /// Checks that every symlink has a target as long as its size, and that no other inode has one.
 fn check_targets(state: &State) -> Result<(), String> {
-    for (id, record) in state.namespace.inodes().iter().filter(|(_, record)| record.kind == FileKind::Symlink)
-    {
+    let symlinks = || state.namespace.inodes().iter().filter(|(_, record)| record.kind == FileKind::Symlink);
+    for (id, record) in symlinks() {
         if state.namespace.targets().get(id).map(SymlinkTarget::len) != Some(record.size()) {
             return Err(format!("{id}: the symlink's size differs from its target's length"));
         }
     }
-    let links =
-        state.namespace.inodes().iter().filter(|(_, record)| record.kind == FileKind::Symlink).count();
+    let links = symlinks().count();
     if links != state.namespace.targets().len() {
         return Err(format!("{} targets for {links} symbolic links", state.namespace.targets().len()));
     }
@@ -285,17 +277,10 @@ fn check_reachable(state: &State) -> Result<(), String> {
 fn check_counters(state: &State) -> Result<(), String> {
     let members = state.volumes.ids().into_iter().filter_map(|volume| state.volume_member(volume));
     let regions = BTreeMap::from_iter(members.map(|member| (member.volume.id, member.region.get())));
-    for (id, _) in state
-        .namespace
-        .inodes()
-        .iter()
-        .filter(|(id, _)| **id != InodeId::ROOT && state.layout.owns_slot(id.birth_slot()))
-    {
-        let next = state
-            .namespace
-            .counters()
-            .get(&id.birth_slot().get())
-            .map_or(state.config.first_counter, |counter| counter.0);
+    let ids = state.namespace.inodes().iter().map(|(id, _)| *id);
+    for id in ids.filter(|id| *id != InodeId::ROOT && state.layout.owns_slot(id.birth_slot())) {
+        let counter = state.namespace.counters().get(&id.birth_slot().get());
+        let next = counter.map_or(state.config.first_counter, |counter| counter.0);
         // Each region has its own counter for a volume.
         let is_own = |volume| regions.get(&volume) == Some(&id.region());
         if id.counter() >= next && id.volume().is_none_or(is_own) {
@@ -311,29 +296,28 @@ fn check_counters(state: &State) -> Result<(), String> {
 }
 
 fn check_sessions(state: &State) -> Result<(), String> {
-    if state.sessions.records().len() != state.sessions.nonces().len() {
+    let sessions = &state.sessions;
+    if sessions.records().len() != sessions.nonces().len() {
         return Err("a session without its nonce, or a nonce without its session".into());
     }
-    for (id, session) in state.sessions.records().iter() {
+    for (id, session) in sessions.records().iter() {
         if id.0 >= state.scalars.next_session {
             return Err(format!("{id} exists, and will be allocated again"));
         }
-        if state.sessions.nonces().get(&session.nonce) != Some(id) {
+        if sessions.nonces().get(&session.nonce) != Some(id) {
             return Err(format!("{id} is missing from the nonce index"));
         }
     }
     if let Some((id, _)) =
-        state.sessions.caching_table().iter().find(|(id, _)| state.sessions.records().get(id).is_none())
+        sessions.caching_table().iter().find(|(id, _)| sessions.records().get(id).is_none())
     {
         return Err(format!("{id} is marked as caching but does not exist"));
     }
-    if let Some((key, _)) =
-        state.sessions.volume_windows().iter().find(|(key, _)| !state.sessions.contains(key.0))
-    {
+    if let Some((key, _)) = sessions.volume_windows().iter().find(|(key, _)| !sessions.contains(key.0)) {
         return Err(format!("{:?} has a window for a volume but does not exist", key.0));
     }
-    for (key, cached) in state.sessions.answers().iter() {
-        let Some(low_water) = state.sessions.low_water(key.session, key.sequence) else {
+    for (key, cached) in sessions.answers().iter() {
+        let Some(low_water) = sessions.low_water(key.session, key.sequence) else {
             return Err(format!("a cached reply of {:?}, which does not exist", key.session));
         };
         let within = key.sequence.checked_sub(low_water);

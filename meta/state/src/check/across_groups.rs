@@ -29,12 +29,8 @@ impl CrossCheck {
     /// Checks states that are all in memory.
     pub fn of_all(states: &[State]) -> Vec<Defect> {
         let mut check = Self::default();
-        check.add_commits(
-            states
-                .iter()
-                .flat_map(|state| state.transactions.commit_records())
-                .map(|(id, commit)| (id, commit.clone())),
-        );
+        let commits = states.iter().flat_map(|state| state.transactions.commit_records());
+        check.add_commits(commits.map(|(id, commit)| (id, commit.clone())));
         states.iter().for_each(|state| check.add(state.clone()));
         check.defects()
     }
@@ -58,12 +54,8 @@ impl CrossCheck {
             }
         }
         local.sort_unstable();
-        for (id, inode) in state
-            .namespace
-            .inodes()
-            .iter()
-            .filter(|(id, inode)| **id != InodeId::ROOT && !is_unplaced(**id, inode))
-        {
+        let inodes = state.namespace.inodes().iter();
+        for (id, inode) in inodes.filter(|(id, inode)| **id != InodeId::ROOT && !is_unplaced(**id, inode)) {
             let names =
                 local.partition_point(|other| other <= id) - local.partition_point(|other| other < id);
             if inode.is_directory() {

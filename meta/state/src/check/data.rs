@@ -12,10 +12,8 @@ fn check_cuts(state: &State) -> Result<(), String> {
     for (border, cut) in state.data.cuts().iter() {
         let overlaps = before.is_some_and(|(inode, end)| inode == border.inode && end > cut.from);
         if overlaps || cut.from >= border.end {
-            return Err(format!(
-                "{:?}: a cut from {} to {} is empty or overlaps",
-                border.inode, cut.from, border.end
-            ));
+            let inode = border.inode;
+            return Err(format!("{inode:?}: a cut from {} to {} is empty or overlaps", cut.from, border.end));
         }
         before = Some((border.inode, border.end));
     }
@@ -62,10 +60,8 @@ pub(super) fn check_extents(state: &State, defects: &mut Defects) {
     for (inode, record) in state.namespace.inodes().iter() {
         let covered = files.get(inode).map_or(0, |file| file.bytes);
         if record.covered() != covered {
-            defects.add(
-                *inode,
-                Err(format!("{inode}: extents cover {covered} bytes, not {}", record.covered())),
-            );
+            let text = format!("{inode}: extents cover {covered} bytes, not {}", record.covered());
+            defects.add(*inode, Err(text));
         }
     }
 }
@@ -94,29 +90,27 @@ pub(super) fn check_inline(state: &State) -> Result<(), String> {
 }
 
 pub(super) fn check_slices(state: &State) -> Result<(), String> {
+    let data = &state.data;
     let mut extents: BTreeMap<SliceId, (u32, u64)> = BTreeMap::new();
-    let own = state.data.all_extents().filter(|(inode, extent)| inode.slot() == extent.slice.slot());
-    let loans = state
-        .data
-        .loans()
-        .filter_map(|(slice, _)| Some((slice, state.data.resolve_record(slice)?.plain_length)));
+    let own = data.all_extents().filter(|(inode, extent)| inode.slot() == extent.slice.slot());
+    let loans = data.loans().filter_map(|(slice, _)| Some((slice, data.resolve_record(slice)?.plain_length)));
     for (slice, length) in own.map(|(_, extent)| (extent.slice, extent.length)).chain(loans) {
-        let (count, bytes) = extents.entry(state.data.stored_id(slice)).or_default();
+        let (count, bytes) = extents.entry(data.stored_id(slice)).or_default();
         *count += 1;
         *bytes += u64::from(length);
     }
     let granted = |slice: SliceId| {
-        let next = state.data.next_slice_counter(&state.backups, &state.layout, slice.slot());
+        let next = data.next_slice_counter(&state.backups, &state.layout, slice.slot());
         if slice.counter() < next {
             Ok(())
         } else {
             Err(format!("slice {slice} exists, and will be allocated again"))
         }
     };
-    for (slice, live) in state.data.live().iter() {
+    for (slice, live) in data.live().iter() {
         granted(*slice)?;
         let (referring, bytes) = extents.get(slice).copied().unwrap_or_default();
-        let is_held = state.data.is_held(*slice);
+        let is_held = data.is_held(*slice);
         if (referring == 0) != is_held || referring + u32::from(is_held) != live.extents {
             return Err(format!("slice {slice} counts {} extents, but there are {referring}", live.extents));
         }
@@ -127,37 +121,36 @@ pub(super) fn check_slices(state: &State) -> Result<(), String> {
         if !live.is_inline() && parts != usize::from(live.class.parts()) {
             return Err(format!("slice {slice} has the wrong number of parts for its class"));
         }
-        if state.data.garbage_table().get(slice).is_some() || state.data.pending_table().get(slice).is_some()
-        {
+        if data.garbage_table().get(slice).is_some() || data.pending_table().get(slice).is_some() {
             return Err(format!("slice {slice} is live, and {:?} too", state.slice_state(*slice)));
         }
     }
     check_usage(state)?;
-    state.data.check_part_index()?;
-    state.data.check_formats()?;
-    state.data.check_aliases()?;
+    data.check_part_index()?;
+    data.check_formats()?;
+    data.check_aliases()?;
     if let Some((slice, _)) =
-        state.data.slice_marks().iter().find(|(slice, _)| state.data.resolve_record(**slice).is_none())
+        data.slice_marks().iter().find(|(slice, _)| data.resolve_record(**slice).is_none())
     {
         return Err(format!("slice {slice} has a mark, but is not live"));
     }
-    for (slice, _) in state.data.garbage_table().iter() {
+    for (slice, _) in data.garbage_table().iter() {
         granted(*slice)?;
-        if state.data.pending_table().get(slice).is_some() {
+        if data.pending_table().get(slice).is_some() {
             return Err(format!("slice {slice} is both garbage and pending"));
         }
     }
-    for (slice, pending) in state.data.pending_table().iter() {
+    for (slice, pending) in data.pending_table().iter() {
         granted(*slice)?;
         if state.sessions.records().get(&pending.session).is_none() {
             return Err(format!("slice {slice} is pending for {:?}, which does not exist", pending.session));
         }
-        if state.data.pending_of().get(&(pending.session, *slice)).is_none() {
+        if data.pending_of().get(&(pending.session, *slice)).is_none() {
             return Err(format!("slice {slice} is missing from its session's pending index"));
         }
         assert_eq!(state.slice_state(*slice), SliceState::Pending(pending.session));
     }
-    if state.data.pending_table().len() != state.data.pending_of().len() {
+    if data.pending_table().len() != data.pending_of().len() {
         return Err("the pending index has a slice that is not pending".into());
     }
     Ok(())

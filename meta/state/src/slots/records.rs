@@ -67,12 +67,8 @@ impl State {
         if let Some(slot) = self.used_slots().into_iter().find(|slot| !self.layout.owns_slot(*slot)) {
             return Err(format!("slot {} belongs to another group, but has records here", slot.get()));
         }
-        if !self.layout.slot_table().moved().eq(self
-            .layout
-            .moved_slots()
-            .iter()
-            .map(|(slot, line)| (*slot, *line)))
-        {
+        let recorded = self.layout.moved_slots().iter().map(|(slot, line)| (*slot, *line));
+        if !self.layout.slot_table().moved().eq(recorded) {
             return Err("the slot table differs from the records of moved slots".into());
         }
         self.check_staged()

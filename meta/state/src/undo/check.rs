@@ -27,25 +27,21 @@ impl State {
         }
         let mut before = None;
         for (&(key, end), range) in self.undo.saved_ranges.iter() {
-            let fits = self
-                .undo
-                .undo_records
-                .get(&key)
-                .is_some_and(|record| range.start < end && end <= record.size());
+            let record = self.undo.undo_records.get(&key);
+            let fits = record.is_some_and(|record| range.start < end && end <= record.size());
             if !fits || before.is_some_and(|(of, end)| of == key && end >= range.start) {
                 return Err(defect(key, "is missing, or has a malformed range"));
             }
             before = Some((key, end));
         }
-        if self.undo.undo_files.len()
-            != self.undo.undo_records.iter().filter_map(|(_, record)| record.file).count()
-        {
+        let files = self.undo.undo_records.iter().filter_map(|(_, record)| record.file);
+        if self.undo.undo_files.len() != files.count() {
             return Err("an undo file has no undo record".into());
         }
-        let mut rebuilt = self.clone();
-        rebuilt.undo.rebuild_indexes();
-        if !rebuilt.undo.undo_index.iter().eq(self.undo.undo_index.iter())
-            || rebuilt.undo.undo_totals != self.undo.undo_totals
+        let mut rebuilt = self.undo.clone();
+        rebuilt.rebuild_indexes();
+        if !rebuilt.undo_index.iter().eq(self.undo.undo_index.iter())
+            || rebuilt.undo_totals != self.undo.undo_totals
         {
             return Err("the index or the totals of undo records differ from the records".into());
         }

@@ -17,14 +17,12 @@ impl Data {
             *bytes += u64::from(extent.length);
         }
         for (key @ (slot, slice), borrowed) in self.borrowed.iter() {
+            let slot = slot.get();
             if counts.remove(key) != Some((borrowed.extents, borrowed.referred)) {
-                return Err(format!(
-                    "slot {} miscounts its extents of the borrowed slice {slice}",
-                    slot.get()
-                ));
+                return Err(format!("slot {slot} miscounts its extents of the borrowed slice {slice}"));
             }
-            if self.returns.get(key).is_some() {
-                return Err(format!("slot {} returns slice {slice}, but still refers to it", slot.get()));
+            if self.returns.contains(key) {
+                return Err(format!("slot {slot} returns slice {slice}, but still refers to it"));
             }
         }
         match counts.keys().next() {
@@ -48,10 +46,8 @@ impl Data {
                 return Err(format!("a loan of slice {slice} miscounts its intents"));
             }
         }
-        reserved
-            .keys()
-            .next()
-            .map_or(Ok(()), |(slice, _)| Err(format!("an intent has no loan of slice {slice}")))
+        let without_loan = reserved.keys().next();
+        without_loan.map_or(Ok(()), |(slice, _)| Err(format!("an intent has no loan of slice {slice}")))
     }
 }
 
