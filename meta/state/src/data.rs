@@ -115,10 +115,8 @@ pub(super) fn grant(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, c
         probe!("a session has too many pending slices");
         return Err(Refusal::TooManyPending);
     }
-    let first = state
-        .data
-        .next_slices(&state.backups, &state.layout, ctx.region, inode.slot(), count)
-        .ok_or(Refusal::NoSpace)?;
+    let next = state.data.next_slices(&state.backups, &state.layout, ctx.region, inode.slot(), count);
+    let first = next.ok_or(Refusal::NoSpace)?;
     state.data.grant(ctx.session, first, count);
     Ok(Answer::Slices { first, count })
 }

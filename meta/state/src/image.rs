@@ -95,17 +95,11 @@ type TableWriter = Box<dyn FnMut(&State, &mut Vec<u8>, usize) -> bool + Send + S
 impl TableVisitor for BTreeMap<u8, TableWriter> {
     fn visit<S: 'static, T: Table>(&mut self, subject: fn(&State) -> &S, table: fn(&S) -> &T) {
         let mut last = None;
-        self.insert(
-            T::Record::TABLE,
-            Box::new(move |state, out, max| {
-                put_after::<T::Record>(
-                    table(subject(state)).records(Option::clone(&last)),
-                    &mut last,
-                    out,
-                    max,
-                )
-            }),
-        );
+        let writer: TableWriter = Box::new(move |state, out, max| {
+            let records = table(subject(state)).records(Option::clone(&last));
+            put_after::<T::Record>(records, &mut last, out, max)
+        });
+        self.insert(T::Record::TABLE, writer);
     }
 }
 

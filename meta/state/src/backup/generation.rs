@@ -123,10 +123,8 @@ pub(super) fn advance(state: &mut State, now: WallTime) -> Result<(), String> {
     }
     scalars.stamp = scalars.stamp.max(Stamp::new(number, 0));
     let first_session = scalars.next_session;
-    state
-        .backups
-        .generation
-        .insert((), Generation { number, first_session, first_slice: moved(1), is_confirmed: false });
+    let generation = Generation { number, first_session, first_slice: moved(1), is_confirmed: false };
+    state.backups.generation.insert((), generation);
     Ok(())
 }
 

@@ -138,9 +138,8 @@ impl State {
             PointCommand::Begin { is_early }
                 if self.backups.may_begin_point(&self.layout, &self.settings, time, is_early) =>
             {
-                self.backups
-                    .points
-                    .insert(self.applied(), Point { time, contents: 0, marks: BTreeMap::new() });
+                let point = Point { time, contents: 0, marks: BTreeMap::new() };
+                self.backups.points.insert(self.applied(), point);
             }
             PointCommand::Complete { number, ref point }
                 if self.backups.points.get(&number) == Some(point) => {}

@@ -151,12 +151,9 @@ fn finish_moves(copies: &mut [GroupCopy]) {
         let target = &copies[at].state;
         let Some(id) = target.moves.arriving() else { continue };
         let source = newest(copies, target.backups.generation(), id.source);
-        let Some(departure) = source
-            .and_then(|source| copies[source].state.moves.departure(&copies[source].state.layout))
-            .cloned()
-        else {
-            continue;
-        };
+        let source = source.map(|source| &copies[source].state);
+        let departure = source.and_then(|source| source.moves.departure(&source.layout));
+        let Some(departure) = departure.cloned() else { continue };
         // A target that lags behind refuses.
         if matches!(departure.outcome, MoveOutcome::Released { .. })
             && departure.id == id
@@ -211,10 +208,8 @@ fn shares(copies: &[GroupCopy], new_root: &State) -> Vec<Share> {
     for slot in SlotSet::from_iter(copies.iter().flat_map(|copy| copy.state.owned_slots())) {
         let owners = copies.iter().enumerate().filter(|(_, copy)| copy.state.layout.owns_slot(slot));
         let last = owners.min_by_key(|(_, GroupCopy { state, .. })| {
-            Reverse((
-                state.backups.generation(),
-                plant!("recovery-ignores-epochs", state.layout.ownership(slot).epoch, 0),
-            ))
+            let epoch = plant!("recovery-ignores-epochs", state.layout.ownership(slot).epoch, 0);
+            Reverse((state.backups.generation(), epoch))
         });
         if let Some((at, _)) = last {
             shares[at].entry(new_root.layout.ownership(slot).group).or_default().insert(slot);

@@ -86,9 +86,7 @@ impl State {
 
     /// Does the backup hold every slice that this state refers to?
     pub fn is_held_by(&self, backup: u64) -> bool {
-        self.data
-            .slice_counters()
-            .iter()
-            .all(|(slot, next)| self.backups.of_slot(*slot).any(|one| one == (backup, next.0)))
+        let mut counters = self.data.slice_counters().iter();
+        counters.all(|(slot, next)| self.backups.of_slot(*slot).any(|one| one == (backup, next.0)))
     }
 }

@@ -46,11 +46,8 @@ pub(crate) fn copy_across_groups(
     let mut edits: BTreeMap<IntentId, Vec<Edit>> = BTreeMap::new();
     for (intent, Fact { item, .. }) in held {
         if let Aspect::Loans { borrower, .. } = item.aspect {
-            let edit = Edit::GrantLoans {
-                item: item.clone(),
-                serial: LoanSerial::now(&state.layout, &state.scalars, borrower),
-            };
-            edits.entry(*intent).or_default().push(edit);
+            let serial = LoanSerial::now(&state.layout, &state.scalars, borrower);
+            edits.entry(*intent).or_default().push(Edit::GrantLoans { item: item.clone(), serial });
         }
     }
     for (intent, edits) in edits {
@@ -123,11 +120,8 @@ fn borrow(state: &mut State, range: &SourceRange, item: &Item, ranges: Ranges) {
         state.data.borrow_slice(&state.layout, &state.scalars, borrower, slice, range.stored[&slice]);
     }
     if state.layout.owns(item.inode) {
-        state.data.grant_loans(
-            &state.backups,
-            item,
-            LoanSerial::now(&state.layout, &state.scalars, ranges.inode.slot()),
-        );
+        let serial = LoanSerial::now(&state.layout, &state.scalars, ranges.inode.slot());
+        state.data.grant_loans(&state.backups, item, serial);
     } else if item.inode.slot() != ranges.source.slot() {
         probe!("a borrowed slice of another group is copied");
     }
@@ -179,11 +173,8 @@ fn read_past(
     // No open has checked it.
     let rights =
         WithAcl { permissions: file.record.rights(), acl: fact.access_acl.as_ref().map(|acl| &acl.record) };
-    permission::may(
-        ctx.caller,
-        rights,
-        plant!("copy-from-view-needs-no-permission", Access::READ, Access::default()),
-    )?;
+    let access = plant!("copy-from-view-needs-no-permission", Access::READ, Access::default());
+    permission::may(ctx.caller, rights, access)?;
     if file.record.kind != FileKind::Regular {
         return Err(Refusal::Invalid);
     }

@@ -101,11 +101,8 @@ impl State {
         };
         let state = past.as_ref().unwrap_or(self);
         let restriction = state.namespace.inodes().get(&directory).and_then(|record| {
-            let acl = state
-                .namespace
-                .acl(directory, record, AclKind::Access)
-                .map(|acl| acl.encode())
-                .unwrap_or_default();
+            let acl = state.namespace.acl(directory, record, AclKind::Access);
+            let acl = acl.map(|acl| acl.encode()).unwrap_or_default();
             // After its header, each entry has a tag, the permissions and an ID.
             let is_open =
                 record.mode & 0o111 == 0o111 && acl.iter().skip(4 + 2).step_by(8).all(|bits| bits & 1 == 1);

@@ -162,10 +162,8 @@ impl Snapshots {
     }
 
     pub fn obstacle(&self, request: &SnapshotRequest) -> Option<Obstacle> {
-        let is_ended = self
-            .ended_requests
-            .iter()
-            .any(|(_, ended)| ended.nonce == request.nonce && ended.name == request.name);
+        let mut requests = self.ended_requests.iter();
+        let is_ended = requests.any(|(_, ended)| ended.nonce == request.nonce && ended.name == request.name);
         if plant!("late-request-retakes-snapshot", is_ended, false) {
             return Some(Obstacle::Removed);
         }

@@ -17,11 +17,8 @@ impl State {
         let versions = live.map(|inode| (inode, until)).into_iter().chain(past);
         versions.filter(|(inode, _)| inode.is_directory()).map(move |(inode, until)| {
             let is_in_scope = inode.parent().volume() == directory.volume();
-            Span {
-                directory: if is_in_scope { inode.parent() } else { directory },
-                after: inode.since,
-                until,
-            }
+            let parent = if is_in_scope { inode.parent() } else { directory };
+            Span { directory: parent, after: inode.since, until }
         })
     }
 }

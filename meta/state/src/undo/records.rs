@@ -200,11 +200,8 @@ impl Undo {
             && let Some(record) =
                 self.undo_records.change(&key, |record| record.bytes = record.bytes.plus(bytes))
         {
-            self.undo_totals.add(
-                key.slot(),
-                (record.verdict, key.inode.volume()),
-                UndoTotal { records: 0, bytes },
-            );
+            let total = UndoTotal { records: 0, bytes };
+            self.undo_totals.add(key.slot(), (record.verdict, key.inode.volume()), total);
         }
     }
 

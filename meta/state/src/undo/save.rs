@@ -126,12 +126,8 @@ impl State {
             op.shape().subject,
             Subject::Attributes | Subject::Rename | Subject::Contents(ContentChange::Lengthen)
         );
-        counts
-            && op
-                .changed_inodes()
-                .into_iter()
-                .flatten()
-                .any(|inode| self.undo.unsaved_inode(&self.namespace, inode).is_some())
+        let mut changed = op.changed_inodes().into_iter().flatten();
+        counts && changed.any(|inode| self.undo.unsaved_inode(&self.namespace, inode).is_some())
     }
 
     /// Must the leader save in steps before this change? A volume has steps of its own for that.
@@ -160,10 +156,8 @@ impl State {
 
     /// Stops counting once the steps exceed `steps_max`.
     fn steps_to_save(&self, file: InodeId, range: Range<u64>, steps_max: usize) -> usize {
-        let (layers, size) = match (
-            self.undo.unsaved_inode(&self.namespace, file),
-            self.undo.kept_record(UndoKey::first_of(file)),
-        ) {
+        let unsaved = self.undo.unsaved_inode(&self.namespace, file);
+        let (layers, size) = match (unsaved, self.undo.kept_record(UndoKey::first_of(file))) {
             (Some(live), _) => (Vec::new(), live.size()),
             (None, Some((key, record))) => (self.undo.layers(file, key.until), record.size()),
             (None, None) => return 0,

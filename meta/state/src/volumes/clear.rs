@@ -205,11 +205,8 @@ impl Volume<'_> {
             wanted: place,
             stamp: self.state.stamp(),
         };
-        self.set(
-            Table::Saved,
-            &[inode.raw()],
-            &ListedConflict { conflict, path: path.clone(), wanted_path: path },
-        );
+        let listed = ListedConflict { conflict, path: path.clone(), wanted_path: path };
+        self.set(Table::Saved, &[inode.raw()], &listed);
         self.change_number(Number::Saved, |count| count + 1);
         Ok(inode)
     }

@@ -181,13 +181,8 @@ impl Volume<'_> {
                     && self.view().previous(id).is_some())
         };
         if id.kind() == IdKind::Directory && (!edited.is_new || has_past()) {
-            self.state.last_moves.note(
-                &self.state.undo,
-                &self.state.namespace,
-                id,
-                edited.unlinked_from.unwrap_or(self.id.root()),
-                self.time,
-            );
+            let source = edited.unlinked_from.unwrap_or(self.id.root());
+            self.state.last_moves.note(&self.state.undo, &self.state.namespace, id, source, self.time);
         }
     }
 
@@ -204,10 +199,8 @@ impl Volume<'_> {
 
     fn require_unused(&self, directory: InodeId) -> Result<(), VolumeError> {
         let has_no_place = is_unplaced(directory, self.view().inode(directory)?) && !is_root(directory);
-        require(
-            has_no_place && self.state.namespace.is_empty_directory(directory),
-            "a directory still has a name or entries",
-        )
+        let is_unused = has_no_place && self.state.namespace.is_empty_directory(directory);
+        require(is_unused, "a directory still has a name or entries")
     }
 
     fn finish_inode(&mut self, id: InodeId, edited: &Edited) -> Result<(), VolumeError> {
@@ -236,10 +229,8 @@ impl Volume<'_> {
 
     fn create(&mut self, id: InodeId, node: &Node) -> Result<(), VolumeError> {
         let hidden = self.drop_from_trash(id, node.kind);
-        require(
-            self.view().is_inside(id) && !self.state.namespace.inodes().contains(&id),
-            "a new inode has an unusable id",
-        )?;
+        let is_free = self.view().is_inside(id) && !self.state.namespace.inodes().contains(&id);
+        require(is_free, "a new inode has an unusable id")?;
         let time = WallTime(0);
         let record = match (id.kind(), node.kind, &node.target) {
             (IdKind::Directory, FileKind::Directory, None) => Some(Inode::directory(id, 0, 0, 0, time)),
@@ -365,11 +356,8 @@ impl State {
     /// The links or subdirectories that merges have added beyond an inode's own count.
     pub(crate) fn surplus_links(&self, id: InodeId) -> u32 {
         let Some(volume) = id.volume() else { return 0 };
-        let is_full = self
-            .namespace
-            .inodes()
-            .get(&id)
-            .is_some_and(|record| u32::from(record.links) >= self.config.links_max);
+        let record = self.namespace.inodes().get(&id);
+        let is_full = record.is_some_and(|record| u32::from(record.links) >= self.config.links_max);
         if is_full { self.view(volume).get(Table::SurplusLinks, &[id.raw()]).unwrap_or(0) } else { 0 }
     }
 

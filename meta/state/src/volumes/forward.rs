@@ -104,10 +104,8 @@ impl<'a> View<'a> {
 
     /// The requests in the outbox for which no client waits any more.
     pub(super) fn abandoned_requests(self) -> Vec<RequestId> {
-        self.outbox()
-            .map(|forwarded| forwarded.request)
-            .filter(|request| self.is_abandoned(*request))
-            .collect()
+        let requests = self.outbox().map(|forwarded| forwarded.request);
+        requests.filter(|request| self.is_abandoned(*request)).collect()
     }
 
     fn is_abandoned(self, request: RequestId) -> bool {
@@ -334,11 +332,8 @@ impl Volume<'_> {
         let key = session_key(region, session);
         let (op, caller, pages) = match &forwarded.call {
             ForwardedCall::EndSession if !self.view().has(Table::Ended, &key) => {
-                return self.make_change(
-                    member,
-                    vec![Effect::EndSessions { region, session: Some(session) }],
-                    None,
-                );
+                let effect = Effect::EndSessions { region, session: Some(session) };
+                return self.make_change(member, vec![effect], None);
             }
             ForwardedCall::Discard(file) if self.view().is_unnamed(*file) => {
                 return self.make_change(member, vec![Effect::Discard { file: *file }], None);
@@ -438,10 +433,8 @@ impl State {
         let discards = files.map(|file| notice(0, file.raw(), ForwardedCall::Discard(file)));
         let open =
             view.outbox().filter(|call| !view.was_executed(call.request) && !view.is_abandoned(call.request));
-        ends.chain(open.map(|call| view.with_current_pages(Forwarded { round, ..call })))
-            .chain(discards)
-            .take(limit)
-            .collect()
+        let open = open.map(|call| view.with_current_pages(Forwarded { round, ..call }));
+        ends.chain(open).chain(discards).take(limit).collect()
     }
 
     /// `None` unless the request is in the outbox. True if its `Mutate` would now end it.

@@ -13,7 +13,7 @@ use super::locks::owner_of;
 use super::records::{PartKey, SHARED_TABLES, Table};
 use super::space::Space;
 use super::unsent::History;
-use super::versions::VersionRecord;
+use super::versions::{VersionRecord, byte_range};
 use super::{View, is_root, is_unplaced};
 use crate::{Field, State, fields};
 use bytes::Bytes;
@@ -202,11 +202,8 @@ impl Walk {
                 let (key, bytes) = view.part_from(next)?;
                 if SHARED_TABLES.contains(&key.0.table()) {
                     self.cursors.push(Cursor::Parts((key.0.clone(), key.1.checked_add(1)?)));
-                    if key
-                        .0
-                        .with_bytes(mooseng_meta_merge::collected_with)
-                        .is_none_or(|file| is_shared(view, file))
-                    {
+                    let file = key.0.with_bytes(mooseng_meta_merge::collected_with);
+                    if file.is_none_or(|file| is_shared(view, file)) {
                         self.items.push_back(Item::Part { key: key.clone(), bytes: bytes.clone() });
                     }
                 }
@@ -249,8 +246,7 @@ impl Walk {
                     end = extent.end();
                 }
                 self.cursors.push(Cursor::Data { space, offset: end });
-                self.items
-                    .push_back(Item::Data { space, range: ByteRange { offset: start, length: end - start } });
+                self.items.push_back(Item::Data { space, range: byte_range(start..end) });
             }
             Cursor::Member => self.items.push_back(Item::Member(self.member.shared())),
         }
@@ -275,11 +271,8 @@ impl Walk {
         if self.member.mode != Mode::Convergent {
             for (session, lock) in view.state.locks.table().of_file(inode) {
                 let (region, session) = owner_of(self.member.region, session);
-                self.items.push_back(Item::Lock {
-                    region,
-                    session,
-                    op: encode_op(&Op::Lock { inode, lock }),
-                });
+                let op = encode_op(&Op::Lock { inode, lock });
+                self.items.push_back(Item::Lock { region, session, op });
             }
         }
         Some(())

@@ -172,10 +172,8 @@ impl Volume<'_> {
             && bytes.len() <= PART_BYTES
             && key.1 < PARTS_MAX
             && key.1.checked_sub(1).is_none_or(is_full);
-        require(
-            is_valid && parts.insert((slot, key), RecordPart(bytes)).is_none(),
-            "an invalid record in an image",
-        )
+        let is_added = is_valid && parts.insert((slot, key), RecordPart(bytes)).is_none();
+        require(is_added, "an invalid record in an image")
     }
 
     fn load_data(&mut self, space: Space, range: ByteRange, fetches: bool) -> Result<(), VolumeError> {

@@ -46,11 +46,9 @@ impl Volume<'_> {
         }
         let time = self.state.time();
         self.set(Table::Awaited, &key, &time);
-        let mut extents = slices
-            .extents(&payload.stored)
-            .into_iter()
-            .filter_map(|extent| extent.clipped(0, payload.length));
-        extents.try_for_each(|extent| self.put(Space::Written(payload.version), extent))
+        let extents = slices.extents(&payload.stored).into_iter();
+        let mut parts = extents.filter_map(|extent| extent.clipped(0, payload.length));
+        parts.try_for_each(|extent| self.put(Space::Written(payload.version), extent))
     }
 
     /// The changes before a faulty one stay merged.

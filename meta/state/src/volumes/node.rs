@@ -63,13 +63,8 @@ impl<'a> View<'a> {
     }
 
     pub(super) fn xattr(self, id: InodeId, name: XattrName) -> Attribute {
-        let value = self
-            .state
-            .namespace
-            .xattrs()
-            .get(&XattrKey::new(id, &name))
-            .map(|xattr| Bytes::copy_from_slice(&xattr.0));
-        Attribute::Xattr { name, value }
+        let xattr = self.state.namespace.xattrs().get(&XattrKey::new(id, &name)).map(|xattr| &xattr.0);
+        Attribute::Xattr { name, value: xattr.map(|value| Bytes::copy_from_slice(value)) }
     }
 
     /// Leaves out what this region alone has done to an orphan.
@@ -79,11 +74,8 @@ impl<'a> View<'a> {
             return Some(original.node);
         }
         let mut attributes = self.basic_attributes(id, record);
-        let names = self
-            .state
-            .namespace
-            .xattrs_of(id)
-            .filter_map(|(key, _)| XattrName::new(key.name().to_vec()).ok());
+        let xattrs = self.state.namespace.xattrs_of(id);
+        let names = xattrs.filter_map(|(key, _)| XattrName::new(key.name().to_vec()).ok());
         attributes.extend(names.map(|name| self.xattr(id, name)));
         let target = self.state.namespace.targets().get(&id).and_then(|target| target.target().ok());
         Some(Node { kind: record.kind, rdev: record.attr(id).rdev, target, attributes })
@@ -112,10 +104,8 @@ impl Volume<'_> {
             Attribute::Mtime(time) => record.mtime = *time,
             Attribute::Ctime(time) => record.ctime = *time,
             Attribute::Quota(limits) => {
-                require(
-                    limits.is_valid() && (record.is_directory() || limits.is_unlimited()),
-                    "an invalid quota",
-                )?;
+                let is_valid = limits.is_valid() && (record.is_directory() || limits.is_unlimited());
+                require(is_valid, "an invalid quota")?;
                 self.state.quotas.set(&self.state.layout, &self.state.scalars, id, *limits);
             }
             Attribute::Xattr { name, value: None } => {

@@ -6,7 +6,7 @@
 
 use super::records::Table;
 use super::space::{joined, span};
-use super::versions::{bounds, touched};
+use super::versions::{bounds, byte_range, touched};
 use super::{View, Volume};
 use crate::fields;
 use mooseng_core::id::{InodeId, SessionId};
@@ -154,10 +154,7 @@ impl Volume<'_> {
                 ranges.truncate(1);
                 ranges[0].end = u64::MAX;
             }
-            missed.ranges = ranges
-                .iter()
-                .map(|range| ByteRange { offset: range.start, length: range.end - range.start })
-                .collect();
+            missed.ranges = ranges.into_iter().map(byte_range).collect();
             self.set(Table::MissedWrites, &[file, session], &missed);
         }
     }

@@ -5,7 +5,7 @@
 use super::queue::Step;
 use super::records::{Number, Table};
 use super::space::{ALL_BYTES, Space, gaps, joined, span};
-use super::versions::{VersionRecord, bounds, touched};
+use super::versions::{VersionRecord, bounds, byte_range, touched};
 use super::{VOLUME_WORK_MAX, View, Volume, malformed};
 use crate::data::slice::REMOTE_DIGEST;
 use crate::{Inode, Live, State};
@@ -39,9 +39,8 @@ impl View<'_> {
     pub(super) fn due_surveys(self, count_max: usize) -> Vec<Step> {
         let listed = self.scan::<(Space, u64)>(Table::Unfilled, &[], 0).take(count_max);
         let due = listed.filter(|(_, (space, offset))| {
-            !self
-                .extents(*space, *offset..offset.saturating_add(1))
-                .any(|extent| self.state.is_remote(extent.slice))
+            let mut extents = self.extents(*space, *offset..offset.saturating_add(1));
+            !extents.any(|extent| self.state.is_remote(extent.slice))
         });
         due.map(|(_, (space, offset))| Step::Survey { space, offset }).collect()
     }
@@ -86,8 +85,7 @@ impl View<'_> {
         let missing = |range: Range<u64>| {
             let has_previous =
                 space == Space::File(file) && self.holes(Space::Previous(file), range.clone()).is_empty();
-            let range = ByteRange { offset: range.start, length: range.end - range.start };
-            Missing { source, range, class, has_previous }
+            Missing { source, range: byte_range(range), class, has_previous }
         };
         self.missing_ranges(space, offset, lost, limit).into_iter().map(missing).collect()
     }
@@ -109,11 +107,8 @@ impl Volume<'_> {
     }
 
     pub(super) fn allocate_slice(&mut self) -> Result<SliceId, VolumeError> {
-        let slice = self
-            .state
-            .data
-            .next_slices(&self.state.backups, &self.state.layout, 0, self.id.slot(), 1)
-            .ok_or_else(|| malformed("no slice id is left"))?;
+        let next = self.state.data.next_slices(&self.state.backups, &self.state.layout, 0, self.id.slot(), 1);
+        let slice = next.ok_or_else(|| malformed("no slice id is left"))?;
         self.state.data.reserve_id(slice);
         Ok(slice)
     }
@@ -338,12 +333,10 @@ impl State {
         if !self.is_unfilled(volume) || view.has_steps() || !self.volume_member(volume).is_some_and(fetches) {
             return Vec::new();
         }
-        let spaces = view.scan::<(Space, u64)>(Table::Unfilled, view.needed_spaces(), 0);
-        spaces
-            .take(limit)
-            .flat_map(|(_, (space, offset))| view.missing(space, offset, &BTreeSet::new(), limit))
-            .take(limit)
-            .collect()
+        let spaces = view.scan::<(Space, u64)>(Table::Unfilled, view.needed_spaces(), 0).take(limit);
+        let missing =
+            spaces.flat_map(|(_, (space, offset))| view.missing(space, offset, &BTreeSet::new(), limit));
+        missing.take(limit).collect()
     }
 
     /// The bytes of the volume that this region stores.

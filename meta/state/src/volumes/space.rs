@@ -189,10 +189,8 @@ impl Volume<'_> {
         }
         require(extent.end() <= SIZE_MAX, "data beyond the largest file")?;
         let holes = self.view().holes(space, span(extent));
-        holes
-            .iter()
-            .filter_map(|hole| extent.clipped(hole.start, hole.end))
-            .try_for_each(|part| self.hold(space, part))
+        let mut parts = holes.iter().filter_map(|hole| extent.clipped(hole.start, hole.end));
+        parts.try_for_each(|part| self.hold(space, part))
     }
 
     fn hold(&mut self, space: Space, extent: FileExtent) -> Result<(), VolumeError> {

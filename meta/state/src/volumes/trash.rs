@@ -3,7 +3,7 @@
 use super::Volume;
 use super::queue::Step;
 use crate::trash::RemovedEntry;
-use crate::{Inode, hierarchy};
+use crate::{Inode, State, hierarchy};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::FileKind;
 use mooseng_core::{plant, probe};
@@ -68,14 +68,8 @@ impl Volume<'_> {
             && let Some(expiry) = self.state.trash_name(directory, name)
         {
             probe!("a merge fills the trash");
-            self.state.trash.trash_inode(
-                &self.state.data,
-                &self.state.namespace,
-                (inode, directory),
-                quota,
-                expiry,
-                self.time,
-            );
+            let State { trash, data, namespace, .. } = &mut *self.state;
+            trash.trash_inode(data, namespace, (inode, directory), quota, expiry, self.time);
         }
     }
 

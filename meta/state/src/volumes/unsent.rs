@@ -150,11 +150,8 @@ impl View<'_> {
             Effect::RemoveDirectory { place, .. } => format!("rmdir: {}", path(place)),
             Effect::Set { inode, before: Some(_), .. } => {
                 let place = mooseng_meta_merge::place(&self, *inode);
-                format!(
-                    "attributes: {} (inode {})",
-                    place.as_ref().map(path).unwrap_or_default(),
-                    inode.raw()
-                )
+                let path = place.as_ref().map(path).unwrap_or_default();
+                format!("attributes: {path} (inode {})", inode.raw())
             }
             _ => return None,
         })

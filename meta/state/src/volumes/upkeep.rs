@@ -65,11 +65,8 @@ impl View<'_> {
     /// Looks only at the first one. The others follow it.
     fn expired_payload(self) -> Option<Version> {
         let (version, time) = self.scan::<WallTime>(Table::Awaited, &[], 0).next()?;
-        if self.state.time().0.saturating_sub(time.0) > AWAITED_NANOS_MAX {
-            InodeId::from_raw(version)
-        } else {
-            None
-        }
+        let is_expired = self.state.time().0.saturating_sub(time.0) > AWAITED_NANOS_MAX;
+        if is_expired { InodeId::from_raw(version) } else { None }
     }
 
     fn is_end_known(self, member: &Member, session: SessionId) -> bool {

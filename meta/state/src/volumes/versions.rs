@@ -31,6 +31,10 @@ pub(super) fn bounds(range: ByteRange) -> Range<u64> {
     range.offset..range.offset.saturating_add(range.length)
 }
 
+pub(super) fn byte_range(range: Range<u64>) -> ByteRange {
+    ByteRange { offset: range.start, length: range.end - range.start }
+}
+
 /// The sorted ranges in which a write may differ from its base.
 pub(super) fn touched(write: &FileWrite) -> Vec<Range<u64>> {
     let mut ranges = Vec::from_iter(write.ranges.iter().copied().chain(write.hole).map(bounds));
@@ -127,16 +131,11 @@ impl Volume<'_> {
             steps.extend(replaced.map(|range| Step::copy(target, Space::Replaced(version), range)));
         }
         steps.extend(record.write.hole.map(|hole| Step::punch(file, bounds(hole))));
+        let source = Space::Written(version);
         let mut start = 0_u64;
         for range in &record.write.ranges {
             let end = start.saturating_add(range.length);
-            steps.push(Step::Copy {
-                source: Space::Written(version),
-                start,
-                end,
-                target,
-                offset: range.offset,
-            });
+            steps.push(Step::Copy { source, start, end, target, offset: range.offset });
             start = end;
         }
         steps.push(Step::Resize { file, size: record.write.size });
