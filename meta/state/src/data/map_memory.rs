@@ -96,12 +96,8 @@ mod tests {
         let extent = |offset, length| FileExtent { offset, length, slice, slice_offset: 0 };
         let fits = |state: &State, length| {
             let (extents, terms) = (vec![extent(1 << 20, length)], CommitTerms::default());
-            fits_limit(
-                state,
-                &Op::Commit { inode, slices: Vec::new(), extents, mtime: WallTime(0), terms },
-                3_000,
-                3_200,
-            )
+            let commit = Op::Commit { inode, slices: Vec::new(), extents, mtime: WallTime(0), terms };
+            fits_limit(state, &commit, 3_000, 3_200)
         };
         assert!(fits(&state, 1));
         let info = mooseng_core::extent::SliceInfo::stored(slice, Default::default(), 1, vec![None; 2]);

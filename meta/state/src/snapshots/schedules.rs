@@ -135,15 +135,12 @@ mod tests {
     }
 
     fn due(state: &State, time: WallTime) -> Box<SnapshotRecord> {
-        Box::new(SnapshotRecord {
-            request: state.snapshots.catalog().due_requests(time).next().unwrap(),
-            time,
-            ancestors: Default::default(),
-        })
+        let request = state.snapshots.due_requests(time).next().unwrap();
+        Box::new(SnapshotRecord { request, time, ancestors: Default::default() })
     }
 
     fn commit(state: &mut State, record: Box<SnapshotRecord>) -> Result<(), Refusal> {
-        let after = state.snapshots.catalog().last();
+        let after = state.snapshots.last();
         let number = SnapshotNumber(after.0 + 1);
         state.apply_snapshots(&SnapshotCommand::Begin { after, last: number })?;
         state.apply_snapshots(&SnapshotCommand::Commit { number, record })
@@ -161,7 +158,7 @@ mod tests {
         for time in [0, 60] {
             let record = due(&state, at(time));
             commit(&mut state, record).unwrap();
-            assert_eq!(state.snapshots.catalog().count(), ROOT_SNAPSHOTS_MAX);
+            assert_eq!(state.snapshots.count(), ROOT_SNAPSHOTS_MAX);
         }
         set(&mut state, "1h=2", at(70));
         let record = due(&state, at(120));
@@ -172,7 +169,7 @@ mod tests {
     fn a_schedule_reports_a_late_snapshot_and_prunes_only_after_a_success() {
         let mut state = State::new(StateConfig::default());
         let missed = |state: &State, times: [i64; 2]| {
-            times.map(|time| state.snapshots.catalog().is_missed(InodeId::ROOT, at(time)))
+            times.map(|time| state.snapshots.is_missed(InodeId::ROOT, at(time)))
         };
         set(&mut state, "1h=3", at(10));
         assert_eq!(missed(&state, [11, 12]), [false, true]);
@@ -181,7 +178,7 @@ mod tests {
             commit(&mut state, record).unwrap();
         }
         set(&mut state, "1h=1", at(70));
-        assert_eq!(state.snapshots.catalog().count(), 2);
+        assert_eq!(state.snapshots.count(), 2);
         assert_eq!(missed(&state, [121, 122]), [false, true]);
 
         let [first, second, third] = [122, 123, 180].map(|time| due(&state, at(time)));
@@ -189,6 +186,6 @@ mod tests {
         assert_eq!(commit(&mut state, second), Err(Refusal::Conflict));
         set(&mut state, "off", at(180));
         assert_eq!(commit(&mut state, third), Err(Refusal::Conflict));
-        assert_eq!(Vec::from_iter(state.snapshots.catalog().all().map(|snapshot| snapshot.time)), [at(122)]);
+        assert_eq!(Vec::from_iter(state.snapshots.all().map(|snapshot| snapshot.time)), [at(122)]);
     }
 }
