@@ -3,7 +3,7 @@
 use super::border::{Batch, Receipt};
 use super::totals::with_ancestors;
 use super::with_use;
-use crate::{Amount, State, hierarchy};
+use crate::{Amount, Quotas, State, hierarchy};
 use mooseng_core::id::{GroupId, IdKind, InodeId, Slot};
 use mooseng_core::namespace::Quota;
 use mooseng_core::namespace::rules::links::NameChange;
@@ -32,7 +32,12 @@ impl Sums {
 /// and no delegations. No orphan is open, so none counts.
 pub fn count_again(states: &mut [State]) {
     let has_quotas = states.iter().any(|state| !state.quotas.records.is_empty());
-    states.iter_mut().for_each(State::forget_all_totals);
+    for state in states.iter_mut() {
+        for file in Vec::from_iter(state.namespace.inodes().iter().map(|(inode, _)| *inode)) {
+            state.namespace.change_inode(&file, |record| record.set_named_in(None));
+        }
+        state.quotas.forget_all_totals();
+    }
     let mut sums = Sums::default();
     for entries in Vec::from_iter(states.iter().map(|state| state.namespace.entries().clone())) {
         for (key, entry) in entries.iter() {
@@ -57,11 +62,9 @@ pub fn count_again(states: &mut [State]) {
     }
     for state in states {
         state.quotas.learn_quota_version(has_quotas.into());
-        state
-            .quotas
-            .records
-            .iter()
-            .for_each(|(directory, _)| _ = state.quotas.charged_quotas.insert(*directory, ()));
+        for (directory, _) in state.quotas.records.iter() {
+            state.quotas.charged_quotas.insert(*directory, ());
+        }
         state.quotas.update_grace_periods(hierarchy!(state), state.time());
     }
 }
@@ -106,26 +109,19 @@ impl TotalsCheck {
             }
         }
         let left = &mut self.left;
-        state
-            .quotas
-            .allowances
-            .iter()
-            .for_each(|(purpose, held)| left.add(purpose.directory, held.reservation()));
+        let quotas = &state.quotas;
+        quotas.allowances.iter().for_each(|(purpose, held)| left.add(purpose.directory, held.reservation()));
         state.delegations.records().iter().for_each(|(at, held)| left.add(*at, held.credit.reserved()));
-        state.quotas.totals.iter().for_each(|(at, total)| left.add(*at, -total.0));
-        state.quotas.uncounted_growth(&state.namespace).for_each(|(at, amount)| left.add(at, -amount));
-        state.quotas.unpropagated.iter().for_each(|(at, amount)| left.add(*at, -amount.0));
-        state.quotas.unsent.iter().for_each(|((_, at), amount)| left.add(*at, -amount.0));
-        self.batches.extend(
-            state.quotas.batches.iter().map(|(slot, batch)| ((*slot, state.layout.group()), batch.clone())),
-        );
-        self.receipts.extend(
-            state
-                .quotas
-                .receipts
-                .iter()
-                .map(|((at, sender), receipt)| ((at.slot(), *sender), receipt.clone())),
-        );
+        quotas.totals.iter().for_each(|(at, total)| left.add(*at, -total.0));
+        quotas.uncounted_growth(&state.namespace).for_each(|(at, amount)| left.add(at, -amount));
+        quotas.unpropagated.iter().for_each(|(at, amount)| left.add(*at, -amount.0));
+        quotas.unsent.iter().for_each(|((_, at), amount)| left.add(*at, -amount.0));
+        for (slot, batch) in quotas.batches.iter() {
+            self.batches.push(((*slot, state.layout.group()), batch.clone()));
+        }
+        for ((at, sender), receipt) in quotas.receipts.iter() {
+            self.receipts.insert((at.slot(), *sender), receipt.clone());
+        }
     }
 
     fn count_names(&mut self, file: InodeId, directory: InodeId, count: i64) {
@@ -168,28 +164,16 @@ pub fn check_sums(states: &[&State]) -> Result<(), String> {
     check.finish()
 }
 
-impl State {
+impl Quotas {
+    /// Keeps only the limits.
     fn forget_all_totals(&mut self) {
-        for file in Vec::from_iter(self.namespace.inodes().iter().map(|(inode, _)| *inode)) {
-            self.namespace.change_inode(&file, |record| record.set_named_in(None));
-        }
-        self.quotas.totals = Default::default();
-        self.quotas.removed_directories = Default::default();
-        self.quotas
-            .further_names
-            .clone()
-            .iter()
-            .for_each(|(key, _)| _ = self.quotas.further_names.remove(key));
-        self.quotas.receipts = Default::default();
-        self.quotas.unpropagated = Default::default();
-        self.quotas.recounts = Default::default();
-        self.quotas.unsent = Default::default();
-        self.quotas.batches = Default::default();
-        self.quotas.allowances = Default::default();
-        self.quotas.quota_version = Default::default();
-        self.quotas.clear_caches();
+        let Self { mut further_names, records, orphan_limits, charged_quotas, .. } = std::mem::take(self);
+        further_names.clone().iter().for_each(|(key, _)| _ = further_names.remove(key));
+        *self = Self { further_names, records, orphan_limits, charged_quotas, ..Self::default() };
     }
+}
 
+impl State {
     /// Checks what one group can know about its totals and quotas.
     pub(crate) fn check_totals(&self) -> Result<(), String> {
         if self.layout.slot_table().is_single() {
@@ -207,12 +191,8 @@ impl State {
         {
             return Err(format!("{directory} is kept as a removed directory without need"));
         }
-        let with_totals = self
-            .quotas
-            .totals
-            .iter()
-            .map(|(at, _)| *at)
-            .filter(|at| self.quotas.former_parent(*at).is_none());
+        let with_totals = self.quotas.totals.iter().map(|(at, _)| *at);
+        let with_totals = with_totals.filter(|at| self.quotas.former_parent(*at).is_none());
         let mut directories = with_totals.chain(self.quotas.records.iter().map(|(at, _)| *at));
         if let Some(inode) = directories.find(|at| self.namespace.directory(*at).is_err()) {
             return Err(format!("{inode} has a total or a quota, and is no directory"));
@@ -222,7 +202,7 @@ impl State {
         {
             return Err(format!("{file} has the limit of an orphan and is none"));
         }
-        self.check_quota_caches()?;
+        self.quotas.check_caches(hierarchy!(self))?;
         let running = |quota: &Quota| [quota.bytes_grace_end.is_some(), quota.inodes_grace_end.is_some()];
         for (&directory, quota) in
             self.quotas.records.iter().filter(|(at, _)| !hierarchy!(self).is_border(**at))

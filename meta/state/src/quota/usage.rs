@@ -5,7 +5,7 @@
 //! have cached, but never in a result. Only a change of the places above a directory clears the caches.
 
 use super::totals::with_ancestors;
-use crate::{Amount, Hierarchy, Quotas, State, hierarchy};
+use crate::{Amount, Hierarchy, Quotas};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::links::NameChange;
 use mooseng_meta_store::tree::Tree;
@@ -197,38 +197,27 @@ impl Quotas {
             self.before_border_change(hierarchy);
         }
     }
-}
 
-impl State {
     /// Compares the caches with those of a replica that fills them now.
-    pub(super) fn check_quota_caches(&self) -> Result<(), String> {
-        if !self.quotas.has_any() {
+    pub(super) fn check_caches(&self, hierarchy: Hierarchy<'_>) -> Result<(), String> {
+        if !self.has_any() {
             return Ok(());
         }
-        let pending = BTreeMap::from_iter(self.quotas.pending_sums(hierarchy!(self)));
-        if let Some((at, _)) = self
-            .quotas
-            .place_use
-            .iter()
-            .find(|(at, used)| self.quotas.count_use(hierarchy!(self), **at, &pending) != **used)
-        {
-            return Err(format!("the cached use of {at} differs from its totals"));
+        let pending = BTreeMap::from_iter(self.pending_sums(hierarchy));
+        for (&at, &used) in self.place_use.iter() {
+            if self.count_use(hierarchy, at, &pending) != used {
+                return Err(format!("the cached use of {at} differs from its totals"));
+            }
         }
         let mut fresh = self.clone();
-        fresh.quotas.clear_caches();
-        for (&at, &nearest) in self.quotas.nearest_places.iter() {
-            if self.namespace.directory(at).is_err()
-                || fresh.quotas.nearest_place(hierarchy!(fresh), at) != nearest
-            {
+        fresh.clear_caches();
+        for (&at, &nearest) in self.nearest_places.iter() {
+            if hierarchy.namespace.directory(at).is_err() || fresh.nearest_place(hierarchy, at) != nearest {
                 return Err(format!("the cached quota of {at} is wrong"));
             }
         }
-        for (&(file, place), &count) in self.quotas.names_by_place.iter() {
-            if !fresh
-                .quotas
-                .gains_of_growth(hierarchy!(fresh), file, 1)
-                .contains(&(place, Amount::growth(1, count)))
-            {
+        for (&(file, place), &count) in self.names_by_place.iter() {
+            if !fresh.gains_of_growth(hierarchy, file, 1).contains(&(place, Amount::growth(1, count))) {
                 return Err(format!("the cached quotas of {file} are wrong"));
             }
         }

@@ -441,7 +441,7 @@ impl World {
                 }
             }
         }
-        self.states.iter().try_for_each(State::check_quota_caches)
+        self.states.iter().try_for_each(|state| state.quotas.check_caches(hierarchy!(state)))
     }
 
     pub(super) fn check_states(&self) -> Result<(), String> {
