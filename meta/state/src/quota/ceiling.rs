@@ -2,7 +2,7 @@
 
 use super::amount::{Resources, saturated};
 use crate::{Claim, Hierarchy, Quotas, State, fields, hierarchy};
-use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Limit, LimitUse};
 use mooseng_core::plant;
 use mooseng_core::time::WallTime;
@@ -127,18 +127,14 @@ impl State {
             return Vec::new();
         }
         // Only a copy may fill its caches.
-        let mut state = self.clone();
-        let nearest = match inode.kind() {
-            IdKind::Directory => {
-                vec![(state.quotas.nearest_place(hierarchy!(state), inode), Default::default())]
-            }
-            IdKind::File => state.quotas.gains_of_growth(hierarchy!(state), inode, 0),
-        };
-        let places = state.quotas.with_outer_places(hierarchy!(state), &nearest);
-        state.quotas.cache_use(hierarchy!(state), places.iter().map(|(place, _)| *place));
+        let mut quotas = self.quotas.clone();
+        let hierarchy = hierarchy!(self);
+        let nearest = quotas.gains_of_growth(hierarchy, inode, 0);
+        let places = quotas.with_outer_places(hierarchy, &nearest);
+        quotas.cache_use(hierarchy, places.iter().map(|(place, _)| *place));
         places
             .into_iter()
-            .map(|(place, _)| (place, state.quotas.quotas_at(hierarchy!(state), place, self.time())))
+            .map(|(place, _)| (place, quotas.quotas_at(hierarchy, place, self.time())))
             .collect()
     }
 

@@ -53,9 +53,6 @@ impl State {
                 self.quotas.nearest_place(hierarchy!(self), directory),
                 Amount::orphan_growth(growth.into()),
             )],
-            None if inode.kind() == IdKind::Directory => {
-                vec![(self.quotas.nearest_place(hierarchy!(self), inode), Amount::growth(growth.into(), 1))]
-            }
             None => self.quotas.gains_of_growth(hierarchy!(self), inode, growth.into()),
         };
         self.check_gains(&gains, None, time)

@@ -6,7 +6,7 @@
 
 use super::totals::with_ancestors;
 use crate::{Amount, Hierarchy, Quotas};
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::rules::links::NameChange;
 use mooseng_meta_store::tree::Tree;
 use std::collections::BTreeMap;
@@ -103,22 +103,25 @@ impl Quotas {
         places
     }
 
-    /// What the places nearest to the names of a file gain if it grows by `bytes`.
+    /// What the places nearest to a directory, or to the names of a file, gain if it grows by `bytes`.
     pub(super) fn gains_of_growth(
         &mut self,
         hierarchy: Hierarchy<'_>,
-        file: InodeId,
+        inode: InodeId,
         bytes: i128,
     ) -> Vec<Gain> {
-        let mut counts: BTreeMap<_, _> = self.cached_names(file).collect();
+        if inode.kind() == IdKind::Directory {
+            return vec![(self.nearest_place(hierarchy, inode), Amount::growth(bytes, 1))];
+        }
+        let mut counts: BTreeMap<_, _> = self.cached_names(inode).collect();
         if counts.is_empty() {
-            for (directory, count) in Vec::from_iter(self.names_of(hierarchy.namespace, file)) {
+            for (directory, count) in Vec::from_iter(self.names_of(hierarchy.namespace, inode)) {
                 *counts.entry(self.nearest_place(hierarchy, directory)).or_default() += count;
             }
-            if self.has_further_names(file) {
-                counts
-                    .iter()
-                    .for_each(|(place, count)| _ = self.names_by_place.insert((file, *place), *count));
+            if self.has_further_names(inode) {
+                for (place, count) in &counts {
+                    self.names_by_place.insert((inode, *place), *count);
+                }
             }
         }
         counts.into_iter().map(|(place, count)| (place, Amount::growth(bytes, count))).collect()
