@@ -23,11 +23,8 @@ impl OwnerQuotas {
         for owner in after.owners {
             let Some(cap) = self.cap(owner) else { continue };
             let counted = before.filter(|before| before.owners.contains(&owner)).map(Charge::used);
-            if cap.forbids(
-                namespace.owner_use(owner),
-                after.used().saturating_sub(counted.unwrap_or_default()),
-                time,
-            ) {
+            let gain = after.used().saturating_sub(counted.unwrap_or_default());
+            if cap.forbids(namespace.owner_use(owner), gain, time) {
                 probe!("the quota of an owner refuses a change");
                 return Err(Refusal::OwnerQuotaExceeded);
             }
@@ -78,12 +75,8 @@ impl State {
         time: WallTime,
     ) -> Result<(), Refusal> {
         let Some(before) = self.enforced_charge(inode) else { return Ok(()) };
-        self.owner_quotas.check_charge(
-            &self.namespace,
-            Some(before),
-            Charge { bytes: before.bytes + growth, ..before },
-            time,
-        )
+        let after = Charge { bytes: before.bytes + growth, ..before };
+        self.owner_quotas.check_charge(&self.namespace, Some(before), after, time)
     }
 
     /// Checks a write of `extents` that makes the file at least `end` bytes long.

@@ -42,9 +42,7 @@ impl Amount {
 
     /// What the name of a new inode counts. A directory begins with a total if it inherits large ACLs.
     pub(crate) fn of_new(id: InodeId, inode: &Inode) -> Self {
-        let bytes =
-            if inode.is_directory() { u64::from(inode.xattr_kib) << 10 } else { inode.charged_bytes() };
-        Self::named(id, Self::growth(bytes.into(), 1))
+        Self::named(id, Self::growth(inode.charged_bytes().into(), 1))
     }
 
     /// What one name of an inode counts, if the inode holds `contents`.

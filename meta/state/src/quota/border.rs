@@ -216,10 +216,9 @@ impl Quotas {
                 continue;
             }
             probe!("a difference crosses a border");
-            batch
-                .differences
-                .iter()
-                .for_each(|(directory, amount)| self.add_difference(hierarchy, *directory, *amount));
+            for (directory, amount) in &batch.differences {
+                self.add_difference(hierarchy, *directory, *amount);
+            }
             let mut receipt = Receipt { number: batch.number, ..Receipt::default() };
             for claim in &batch.claims {
                 self.learn_of_quotas();
@@ -263,10 +262,9 @@ impl Quotas {
             batch.differences.keys().for_each(|directory| _ = self.place_use.remove(directory));
         }
         if plant!("quota-allowance-spent-twice", is_awaited, true) {
-            receipt
-                .grants
-                .iter()
-                .for_each(|(purpose, allowance)| self.add_allowance(hierarchy, *purpose, allowance));
+            for (purpose, allowance) in &receipt.grants {
+                self.add_allowance(hierarchy, *purpose, allowance);
+            }
             receipt.ceilings.iter().for_each(|(directory, ceiling)| self.update_ceiling(*directory, ceiling));
         }
     }
@@ -336,12 +334,8 @@ impl State {
         // Each entry begins at another slot, so that busy ones cannot starve the rest.
         let first =
             Slot::new((self.applied().wrapping_mul(2_531) % u64::from(SLOTS)) as u16).unwrap_or_default();
-        let changed = Vec::from_iter(
-            self.quotas
-                .sendable(hierarchy!(self), first)
-                .chain(self.quotas.sendable(hierarchy!(self), Slot::default()))
-                .take(count_max),
-        );
+        let sendable = |slot| self.quotas.sendable(hierarchy!(self), slot);
+        let changed = Vec::from_iter(sendable(first).chain(sendable(Slot::default())).take(count_max));
         let mut batches = NewBatches::new(count_max);
         for directory in changed.into_iter().chain(renewed) {
             batches.add(self, directory);

@@ -158,13 +158,8 @@ impl State {
         let mut common = BTreeSet::new();
         if let Some(Crossing { parents, shared_out }) = crossing {
             let [first, second] = parents.map(|parent| {
-                BTreeSet::from_iter(
-                    self.quotas
-                        .ceiling(hierarchy!(self), parent, time)
-                        .into_iter()
-                        .flatten()
-                        .map(|quota| quota.directory),
-                )
+                let ceiling = self.quotas.ceiling(hierarchy!(self), parent, time).unwrap_or_default();
+                BTreeSet::from_iter(ceiling.iter().map(|quota| quota.directory))
             });
             // Those allowances rely on the quotas above them.
             if let (Some(directory), true) = (shared_out, first != second) {

@@ -92,11 +92,8 @@ impl State {
     }
 
     pub(crate) fn remove_entry(&mut self, key: EntryKey) {
-        let removed = self.namespace.remove_entry(&key);
-        assert!(removed.is_some(), "the entry must exist");
-        removed
-            .into_iter()
-            .for_each(|entry| self.count_name(NameChange::removed(key.directory, entry.inode())));
+        let removed = self.namespace.remove_entry(&key).expect("the entry must exist");
+        self.count_name(NameChange::removed(key.directory, removed.inode()));
     }
 
     /// Changes an inode, possibly its size, and returns a copy of it.
@@ -130,11 +127,8 @@ impl State {
     }
 
     fn count_name(&mut self, change: NameChange) {
-        self.quotas.add_difference(
-            hierarchy!(self),
-            change.directory,
-            change.gain(self.quotas.weight(&self.namespace, change.inode)),
-        );
+        let weight = self.quotas.weight(&self.namespace, change.inode);
+        self.quotas.add_difference(hierarchy!(self), change.directory, change.gain(weight));
         self.record_name(change);
     }
 
@@ -145,11 +139,8 @@ impl State {
         }
         let Some(first) = self.namespace.inodes().get(&inode).map(Inode::named_in) else { return };
         // A running recount brings the latest growth to exactly the names that the file has then.
-        self.quotas.add_unpropagated(
-            hierarchy!(self),
-            directory,
-            -change.gain(Amount::growth(self.quotas.uncounted_bytes(&self.namespace, inode, directory), 1)),
-        );
+        let uncounted = Amount::growth(self.quotas.uncounted_bytes(&self.namespace, inode, directory), 1);
+        self.quotas.add_unpropagated(hierarchy!(self), directory, -change.gain(uncounted));
         self.quotas.update_cached_names(hierarchy!(self), change);
         if is_added && first.is_some() {
             let count = self.quotas.further_names.get(&(inode, directory)).map_or(0, |count| count.0);

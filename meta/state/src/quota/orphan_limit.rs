@@ -83,12 +83,11 @@ impl State {
     /// Would a change exceed a quota if that counted these [`Self::uncounted_orphans`]?
     pub fn exceeds_quota_with(&self, op: &Op, orphans: &BTreeMap<InodeId, u64>) -> bool {
         let Some((file, bytes)) = self.growth_by(op) else { return false };
-        let growth = Resources { bytes: bytes.into(), ..Resources::default() };
+        let of_bytes = |bytes: u64| Resources { bytes: bytes.into(), ..Resources::default() };
         self.known_ceiling(self.quotas.quota_of_orphan(file).unwrap_or(file)).into_iter().any(|quota| {
-            let held = orphans
+            orphans
                 .get(&quota.directory)
-                .map(|bytes| Resources { bytes: (*bytes).into(), ..Resources::default() });
-            held.is_some_and(|held| quota.plus(held).forbids(growth))
+                .is_some_and(|held| quota.plus(of_bytes(*held)).forbids(of_bytes(bytes)))
         })
     }
 

@@ -54,12 +54,9 @@ impl Quotas {
             let first = hierarchy.namespace.inodes().get(&file).and_then(Inode::named_in);
             names.extend(first.filter(|at| *at >= next && end.is_none_or(|end| *at < end)).map(|at| (at, 1)));
             budget = budget.saturating_sub(names.len().max(1));
+            let growth = i128::from(new) - i128::from(old);
             for (directory, count) in names {
-                self.add_unpropagated(
-                    hierarchy,
-                    directory,
-                    Amount::growth(i128::from(new) - i128::from(old), count),
-                );
+                self.add_unpropagated(hierarchy, directory, Amount::growth(growth, count));
             }
             if let Some(next) = end {
                 self.recounts.insert(file, Recount { old, new, next });
