@@ -3,8 +3,7 @@
 use crate::data::source_range::SourceRange;
 use crate::{Amount, Aspect, EntryKey, EntryRecord, Inode, IntentId, Item, Keyed, State, fields};
 use mooseng_core::history::View;
-use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Acl, AclKind, Name};
+use mooseng_core::namespace::{Acl, AclKind};
 
 /// What the rules of an operation read of an item. It stays true while the intent stands. A pin needs no record.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,41 +36,36 @@ impl State {
     }
 
     pub(crate) fn fact(&self, item: &Item) -> Fact {
-        let (directory, item) = (item.inode, item.clone());
-        let entry = match &item.aspect {
-            Aspect::Pin(_) | Aspect::Loans { .. } => {
-                return Fact { item, inode: None, access_acl: None, entry: None, range: None, weight: None };
+        let inode = item.inode;
+        let mut fact = Fact {
+            item: item.clone(),
+            inode: None,
+            access_acl: None,
+            entry: None,
+            range: None,
+            weight: None,
+        };
+        let mut past = None;
+        let entry_key = match &item.aspect {
+            Aspect::Pin(_) | Aspect::Loans { .. } => return fact,
+            &Aspect::Range { view, offset, length, .. } => {
+                if let View::Snapshot(number) = view {
+                    past = self.state_at(number, inode).ok();
+                }
+                fact.range = self.source_range_in(view, inode, offset, length);
+                None
             }
-            &Aspect::Range { view: view @ (View::Trash | View::Snapshot(_)), offset, length, .. } => {
-                let past = if let View::Snapshot(number) = view {
-                    self.state_at(number, item.inode).ok()
-                } else {
-                    None
-                };
-                let records = past.as_ref().unwrap_or(self);
-                let inode = records.namespace.inodes().keyed(item.inode);
-                let access_acl = records.namespace.acls().keyed((item.inode, AclKind::Access));
-                let range = self.source_range_in(view, item.inode, offset, length);
-                return Fact { item, inode, access_acl, entry: None, range, weight: None };
-            }
-            Aspect::Range { .. } => None,
-            Aspect::Name(name) => self.entry(directory, name),
+            Aspect::Name(name) => self.find(inode, name).ok().map(|(key, _)| key),
             Aspect::Whole | Aspect::Contents => {
-                let first = self.namespace.entries_after(directory, 0).next();
-                first.and_then(|(cookie, _)| self.namespace.entries().keyed(EntryKey { directory, cookie }))
+                let first = self.namespace.entries_after(inode, 0).next();
+                first.map(|(cookie, _)| EntryKey { directory: inode, cookie })
             }
         };
-        let range = match item.aspect {
-            Aspect::Range { offset, length, .. } => Some(self.source_range(item.inode, offset, length)),
-            _ => None,
-        };
-        let access_acl = self.namespace.acls().keyed((item.inode, AclKind::Access));
-        let weight = (item.aspect == Aspect::Whole).then(|| self.quotas.weight(&self.namespace, item.inode));
-        let inode = self.namespace.inodes().keyed(item.inode);
-        Fact { inode, access_acl, entry, range, weight, item }
-    }
-
-    fn entry(&self, directory: InodeId, name: &Name) -> Option<Keyed<EntryRecord>> {
-        self.namespace.entries().keyed(self.find(directory, name).ok()?.0)
+        let namespace = &past.as_ref().unwrap_or(self).namespace;
+        fact.inode = namespace.inodes().keyed(inode);
+        fact.access_acl = namespace.acls().keyed((inode, AclKind::Access));
+        fact.entry = entry_key.and_then(|key| namespace.entries().keyed(key));
+        fact.weight = (item.aspect == Aspect::Whole).then(|| self.quotas.weight(namespace, inode));
+        fact
     }
 }
