@@ -109,36 +109,30 @@ impl State {
 /// Does nothing unless `steps` steps precede it, so a late or repeated command is harmless. The same holds for
 /// [`advance`], and for [`force`] of another rotation.
 pub(super) fn begin(
-    state: &mut State,
+    hosts: &mut Hosts,
     steps: u64,
     next: &AuthorityRecord,
     sealed_master_key: &Bytes,
 ) -> Result<(), HostRefusal> {
-    let record = state.hosts.rotation();
-    if record.steps != steps
-        || state.hosts.rotation_stage() != RotationStage::Idle
-        || state.hosts.authority().is_none()
-    {
+    let record = hosts.rotation();
+    if record.steps != steps || hosts.rotation_stage() != RotationStage::Idle || hosts.authority().is_none() {
         return Ok(());
     }
-    if state.hosts.all().any(|(_, host)| host.metadata && host.stage == Stage::Leaving) {
+    if hosts.all().any(|(_, host)| host.metadata && host.stage == Stage::Leaving) {
         return Err(HostRefusal::StillLeaving);
     }
     let (other, sealed_key) = (next.certificate.0.clone(), next.sealed_key.clone());
     let sealed_master_key = sealed_master_key.clone();
-    state
-        .hosts
+    hosts
         .rotation
         .insert((), RotationRecord { steps: steps + 1, other, sealed_key, sealed_master_key, ..record });
     Ok(())
 }
 
-pub(super) fn force(state: &mut State, steps: u64) {
+pub(super) fn force(hosts: &mut Hosts, steps: u64) {
     let rotation = |steps: u64| steps / RotationStage::ALL.len() as u64;
-    if rotation(state.hosts.rotation().steps) == rotation(steps)
-        && state.hosts.rotation_stage() != RotationStage::Idle
-    {
-        state.hosts.rotation.change(&(), |record| record.is_forced = true);
+    if rotation(hosts.rotation().steps) == rotation(steps) && hosts.rotation_stage() != RotationStage::Idle {
+        hosts.rotation.change(&(), |record| record.is_forced = true);
     }
 }
 

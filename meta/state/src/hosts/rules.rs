@@ -62,10 +62,10 @@ pub fn execute(state: &mut State, time: WallTime, command: &HostCommand) -> Resu
             identities::certify(state, time, principal, *expires, *steps)
         }
         HostCommand::BeginRotation { steps, next, sealed_master_key } => {
-            rotation::begin(state, *steps, next, sealed_master_key)?;
+            rotation::begin(&mut state.hosts, *steps, next, sealed_master_key)?;
         }
         HostCommand::AdvanceRotation { steps } => rotation::advance(state, *steps),
-        HostCommand::ForceRotation { steps } => rotation::force(state, *steps),
+        HostCommand::ForceRotation { steps } => rotation::force(&mut state.hosts, *steps),
     }
     Ok(ServerId(0))
 }
@@ -165,10 +165,8 @@ fn create_token(
     }
     if state.hosts.tokens.get(hash).is_none() {
         let expires = WallTime(time.0.saturating_add(lifetime.as_nanos() as i64));
-        state
-            .hosts
-            .tokens
-            .insert(*hash, TokenRecord { grant: grant.clone(), uses, expires, joiners: Vec::new() });
+        let token = TokenRecord { grant: grant.clone(), uses, expires, joiners: Vec::new() };
+        state.hosts.tokens.insert(*hash, token);
     }
     Ok(())
 }
