@@ -139,6 +139,32 @@ impl Exports {
         self.records.iter().filter(|(_, record)| record.revoked.is_some()).map(|(principal, _)| *principal)
     }
 
+    /// Takes over the root group's keys, unless they are older.
+    pub(crate) fn copy_keys(&mut self, keys: AccessKeys) {
+        if self.keys().is_some_and(|own| own.epoch >= keys.epoch) {
+            return;
+        }
+        self.access_keys.insert((), keys);
+        let revoked = self.records.iter().filter_map(|(id, record)| Some((*id, record.revoked?)));
+        for (principal, _) in Vec::from_iter(revoked.filter(|(_, epoch)| epoch + 2 <= keys.epoch)) {
+            self.records.remove(&principal);
+        }
+    }
+
+    fn rotate_keys(&mut self, epoch: u64, key: &Key) -> Result<(), Refusal> {
+        let (tag_key, epoch_keys) = match self.keys() {
+            None if epoch == 1 => (key.derive(0), [1, 2, 3].map(|at| key.derive(at))),
+            Some(&AccessKeys { epoch: ending, tag_key, epoch_keys: [current, _, next] })
+                if epoch == ending + 1 =>
+            {
+                (tag_key, [next, current, *key])
+            }
+            _ => return Err(Refusal::Conflict),
+        };
+        self.copy_keys(AccessKeys { epoch, tag_key, epoch_keys });
+        Ok(())
+    }
+
     /// What a further group of a restored cluster begins with.
     pub(crate) fn for_further_group(&self) -> Self {
         Self { access_keys: self.access_keys.clone(), ..Self::default() }
@@ -146,14 +172,6 @@ impl Exports {
 }
 
 impl State {
-    /// Takes over the root group's keys, unless they are older.
-    pub(crate) fn copy_keys(&mut self, keys: AccessKeys) {
-        if self.exports.keys().is_none_or(|own| own.epoch < keys.epoch) {
-            self.exports.access_keys.insert((), keys);
-            forget_revoked(self, keys.epoch);
-        }
-    }
-
     pub fn export_copy(&self, session: SessionId) -> Option<ExportCopy> {
         let key = self.sessions.owner(session)?;
         let record = self.exports.records.get(&key)?.clone();
@@ -169,7 +187,7 @@ impl State {
         if copy.map_index < self.layout.map_index() {
             return Err(Refusal::Conflict);
         }
-        self.copy_keys(copy.keys);
+        self.exports.copy_keys(copy.keys);
         if self.exports.records.get(&copy.export.key).is_none_or(|own| own.revoked.is_none()) {
             self.add_export(copy.export.record.clone());
         }
@@ -193,7 +211,7 @@ pub fn apply(state: &mut State, command: &ExportCommand) -> Reply {
     let result = match command {
         ExportCommand::Grant(export) => grant(state, export),
         ExportCommand::Revoke(principal) => state.exports.revoke(PrincipalId::of(principal)),
-        ExportCommand::RotateKeys { epoch, key } => rotate_keys(state, *epoch, key),
+        ExportCommand::RotateKeys { epoch, key } => state.exports.rotate_keys(*epoch, key),
     };
     result.map_or_else(Reply::Refused, |()| Reply::Done)
 }
@@ -212,32 +230,6 @@ fn grant(state: &mut State, export: &Export) -> Result<(), Refusal> {
     }
     state.add_export(ExportRecord { export: export.clone(), revoked: None });
     Ok(())
-}
-
-fn rotate_keys(state: &mut State, epoch: u64, key: &Key) -> Result<(), Refusal> {
-    let keys = match state.exports.keys() {
-        None if epoch == 1 => {
-            AccessKeys { epoch, tag_key: key.derive(0), epoch_keys: [1, 2, 3].map(|at| key.derive(at)) }
-        }
-        Some(&AccessKeys { epoch: ending, tag_key, epoch_keys: [current, _, next] })
-            if epoch == ending + 1 =>
-        {
-            AccessKeys { epoch, tag_key, epoch_keys: [next, current, *key] }
-        }
-        _ => return Err(Refusal::Conflict),
-    };
-    state.exports.access_keys.insert((), keys);
-    forget_revoked(state, epoch);
-    Ok(())
-}
-
-fn forget_revoked(state: &mut State, epoch: u64) {
-    let is_over = |record: &ExportRecord| record.revoked.is_some_and(|revoked| revoked + 2 <= epoch);
-    let over: Vec<_> =
-        state.exports.records.iter().filter(|(_, record)| is_over(record)).map(|(id, _)| *id).collect();
-    for principal in over {
-        state.exports.records.remove(&principal);
-    }
 }
 
 #[cfg(test)]

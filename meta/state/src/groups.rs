@@ -71,7 +71,7 @@ pub(super) fn apply(
         GroupCommand::Barrier { backup } => backup.iter().for_each(|backup| state.hold_for_backup(*backup)),
         GroupCommand::EndBackups(held) => state.backups.end(&state.scalars, held),
         GroupCommand::Borders(command) => state.apply_border(command, time),
-        GroupCommand::CopyKeys(keys) => state.copy_keys(*keys),
+        GroupCommand::CopyKeys(keys) => state.exports.copy_keys(*keys),
         GroupCommand::CopyExport(copy) => state.adopt_export(copy)?,
         GroupCommand::RevokeExport { principal, map_index } => {
             state.layout.raise_map_index(*map_index);
