@@ -100,7 +100,7 @@ fn dispatch(
         }
         CommandKind::Export(command) => return Ok(crate::exports::apply(state, command)),
         CommandKind::Backup(step) => state.apply_backup(time, step)?,
-        CommandKind::RaiseLevel { level } => maintenance::raise_level(state, *level),
+        CommandKind::RaiseLevel { level } => state.config.level = state.level().max(*level),
         CommandKind::Groups(kind) => return groups::apply(state, time, kind, effects),
         CommandKind::OpenSession { .. }
         | CommandKind::CloseSession { .. }

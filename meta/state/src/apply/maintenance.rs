@@ -4,17 +4,11 @@ use crate::{Backups, ChunkServerRecord, Data, LOCATION_BYTES_MAX, State};
 use mooseng_core::id::{InodeId, ServerId, SliceId};
 use mooseng_core::identity::Principal;
 use mooseng_core::label::DiskKind;
-use mooseng_core::level::Level;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::{plant, probe};
 
 /// Max chunk servers per cluster.
 const SERVERS_MAX: usize = 10_000;
-
-/// Raises the format level. It never falls.
-pub(super) fn raise_level(state: &mut State, level: Level) {
-    state.config.level = state.level().max(level);
-}
 
 /// Registers a disk, or updates its record. Its labels stay, and a new disk gets those of its host.
 pub(super) fn register(

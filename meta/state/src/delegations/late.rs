@@ -8,7 +8,7 @@ use mooseng_core::checksum::crc32c;
 use mooseng_core::delegation::{Credit, IdRange, LateTerms};
 use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_core::limit;
-use mooseng_core::namespace::{Name, Op, Refusal};
+use mooseng_core::namespace::{FileExtent, Name, Op, Refusal};
 use mooseng_meta_store::keyed_records;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -189,8 +189,7 @@ impl State {
             }
             Op::Commit { inode, extents, terms, .. } if !terms.append => {
                 let file = self.attr(*inode).filter(|file| file.links == 1)?;
-                let end =
-                    extents.iter().map(|extent| extent.offset.saturating_add(extent.length.into())).max()?;
+                let end = extents.iter().map(FileExtent::end).max()?;
                 (self.covering_directory(*inode)?, Credit { bytes: end.saturating_sub(file.size), inodes: 0 })
             }
             _ => return None,

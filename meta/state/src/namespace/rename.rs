@@ -34,18 +34,15 @@ pub(crate) fn rename<'a>(
     permission::may_search(ctx.caller, source_directory)?;
     let target_directory = state.namespace.directory(target_parent)?;
     permission::may_search(ctx.caller, target_directory)?;
+    let resolve = |parent, key, id| {
+        state.namespace.linked_inode(id).map(|inode| ResolvedEntry { parent, key, id, inode: inode.clone() })
+    };
     let (key, id) = state.find(source_parent, source_name)?;
-    let source =
-        ResolvedEntry { parent: source_parent, key, id, inode: state.namespace.linked_inode(id)?.clone() };
+    let source = resolve(source_parent, key, id)?;
     let lookup = state.lookup_entry(target_parent, target_name);
     let target = match (&lookup, mode) {
         (EntryLookup::Taken(..), RenameMode::Keep | RenameMode::KeepWhiteout) => return Err(Refusal::Exists),
-        (EntryLookup::Taken(key, id), _) => Some(ResolvedEntry {
-            parent: target_parent,
-            key: *key,
-            id: *id,
-            inode: state.namespace.linked_inode(*id)?.clone(),
-        }),
+        (EntryLookup::Taken(key, id), _) => Some(resolve(target_parent, *key, *id)?),
         (_, RenameMode::Exchange) => return Err(Refusal::NotFound),
         (EntryLookup::Free(_) | EntryLookup::Full, _) => None,
     };
