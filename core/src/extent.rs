@@ -88,6 +88,11 @@ pub fn chunk_of(offset: u64) -> u64 {
     offset / CHUNK_BYTES
 }
 
+/// The sum of the lengths of `extents`, in bytes.
+pub fn total_length(extents: &[FileExtent]) -> u64 {
+    extents.iter().map(|extent| u64::from(extent.length)).sum()
+}
+
 /// The ranges covered by `extents`, with adjacent ones merged. Returns `None` unless the extents are valid,
 /// sorted and disjoint.
 pub fn ranges(extents: &[FileExtent]) -> Option<Vec<(u64, u64)>> {

@@ -25,7 +25,7 @@ pub use reads::ReadHistory;
 pub use rewrites::RewriteReport;
 
 use mooseng_core::class::{FileClass, SliceTarget, StorageClass};
-use mooseng_core::extent::{COMMIT_EXTENTS_MAX, CompactionJob, FileExtent, ranges};
+use mooseng_core::extent::{COMMIT_EXTENTS_MAX, CompactionJob, FileExtent, ranges, total_length};
 use mooseng_core::id::{InodeId, SliceId, Slot};
 use mooseng_core::limit;
 use mooseng_core::namespace::Attr;
@@ -354,13 +354,14 @@ impl Planner {
         {
             // An extent may have been split in two since the scan.
             let found = state.unchanged_extents(inode, &found);
-            let fits = extents.len() + found.len() <= extents_max && bytes + length(&found) <= bytes_max;
+            let fits =
+                extents.len() + found.len() <= extents_max && bytes + total_length(&found) <= bytes_max;
             if !fits && !extents.is_empty() {
                 self.ready.push_front((inode, found));
                 break;
             }
             let (first, rest) = split(found, extents_max, bytes_max);
-            bytes += length(&first);
+            bytes += total_length(&first);
             extents.extend(first);
             if !rest.is_empty() {
                 self.ready.push_front((inode, rest));
@@ -576,10 +577,6 @@ fn is_mostly_dead(live: SliceUse, live_permille: u32) -> bool {
 
 fn fill_permille(live: SliceUse) -> u64 {
     live.referred * 1_000 / u64::from(live.length.max(1))
-}
-
-fn length(extents: &[FileExtent]) -> u64 {
-    extents.iter().map(|extent| u64::from(extent.length)).sum()
 }
 
 /// Splits extents into a prefix within both limits, and the rest. An extent that crosses the byte limit is

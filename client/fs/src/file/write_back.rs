@@ -13,7 +13,7 @@ use futures::future::try_join_all;
 use mooseng_core::class::FileClass;
 use mooseng_core::env::sleep;
 use mooseng_core::event::{Event, LossCause};
-use mooseng_core::extent::{FileExtent, NewSlice, SIZE_MAX};
+use mooseng_core::extent::{FileExtent, NewSlice, SIZE_MAX, total_length};
 use mooseng_core::id::SliceId;
 use mooseng_core::namespace::{Caller, Op, Refusal};
 use mooseng_core::telemetry::{Family, Span};
@@ -271,7 +271,7 @@ impl SharedFile {
             let map = self.mount.service.map(self.inode, offset, length).await?;
             let Some(found) = map.extents.iter().find(|found| found.slice == extent.slice) else { continue };
             probe!("a commit took effect though its session was lost");
-            let written: u64 = extents.iter().map(|extent| u64::from(extent.length)).sum();
+            let written = total_length(extents);
             let end = (found.offset + written).saturating_sub(u64::from(found.slice_offset));
             if append_from.is_none() || end == map.size.bytes {
                 return Ok(Some(map.size));

@@ -9,6 +9,7 @@ use crate::ClientError;
 use crate::file::{Delegation, FileError, FileService};
 use crate::write_behind::WriteBehind;
 use futures::future::join_all;
+use mooseng_core::extent::total_length;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Caller, Op, Outcome, Query};
 use mooseng_core::{limit, probe};
@@ -31,7 +32,7 @@ impl MountSessions {
         let inode = match op {
             Op::SetAttr { inode, change } if change.size.is_none() => *inode,
             Op::Commit { inode, extents, terms, .. } if terms.delegated_since != 0 => {
-                let bytes: u64 = extents.iter().map(|extent| u64::from(extent.length)).sum();
+                let bytes = total_length(extents);
                 (bytes <= UNSAFE_BYTES_MAX).then_some(*inode)?
             }
             _ => return None,

@@ -4,8 +4,9 @@
 //! bytes: if the home were lost then, the synced data that it has overwritten would be lost, too.
 
 use crate::FileStateMachine;
+use mooseng_core::extent::total_length;
 use mooseng_core::id::VolumeId;
-use mooseng_core::namespace::{FileExtent, Op};
+use mooseng_core::namespace::Op;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_meta_raft::handle::Denied;
@@ -63,18 +64,14 @@ impl VoterSpace {
     }
 }
 
-fn total_bytes(extents: &[FileExtent]) -> u64 {
-    extents.iter().map(|extent| u64::from(extent.length)).sum()
-}
-
 /// The bytes that a commit in a volume makes other regions store.
 pub(crate) fn payload_bytes(kind: &CommandKind) -> u64 {
     match kind {
         CommandKind::Mutate { op: Op::Commit { inode, extents, .. }, .. } if inode.volume().is_some() => {
-            total_bytes(extents)
+            total_length(extents)
         }
         CommandKind::Volume(step) => match &step.command {
-            VolumeCommand::Execute { stored: Some(stored), .. } => total_bytes(&stored.extents),
+            VolumeCommand::Execute { stored: Some(stored), .. } => total_length(&stored.extents),
             _ => 0,
         },
         _ => 0,

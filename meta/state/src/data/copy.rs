@@ -8,7 +8,7 @@ use crate::data::loans::LoanSerial;
 use crate::exports::reach::may_use;
 use crate::{Aspect, CommitRecord, Edit, Fact, IntentId, Item, State, TransactionId};
 use mooseng_core::class::SLICE_BYTES_MAX;
-use mooseng_core::extent::{COMMIT_EXTENTS_MAX, SIZE_MAX};
+use mooseng_core::extent::{COMMIT_EXTENTS_MAX, SIZE_MAX, total_length};
 use mooseng_core::history::View;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::rules::permission::{self, WithAcl};
@@ -102,7 +102,7 @@ pub(crate) fn copy_range(
         );
     }
     slices.iter().for_each(|slice| state.data.uncount_extent(&state.backups, inode, *slice));
-    let added: u64 = extents.iter().map(|extent| u64::from(extent.length)).sum();
+    let added = total_length(&extents);
     if added < length {
         probe!("a hole is copied");
     }

@@ -4,6 +4,7 @@
 
 use super::{UndoKey, UndoRecord, Verdict};
 use crate::{COUNTER_MAX, State, Undo, fields};
+use mooseng_core::extent::total_length;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Attr, FileExtent, NewSlice};
 use mooseng_core::random::mix;
@@ -178,7 +179,7 @@ impl State {
             if !extents.is_empty() {
                 let file = self.undo.file_of(key);
                 extents.iter().for_each(|extent| self.insert_extent(file, extent));
-                self.undo.count_saved_bytes(key, length_of(&extents), 0);
+                self.undo.count_saved_bytes(key, total_length(&extents), 0);
             }
             self.undo.add_saved_range(key, piece.range.start..taken_end);
             start = taken_end;
@@ -207,7 +208,7 @@ impl State {
         }
         if let Some(file) = file {
             extents.iter().for_each(|extent| self.cut(file, extent, range.start, end));
-            self.undo.count_saved_bytes(dropped, 0, length_of(&extents));
+            self.undo.count_saved_bytes(dropped, 0, total_length(&extents));
         }
         if end == range.end {
             self.undo.saved_ranges.remove(&(dropped, range.end));
@@ -216,8 +217,4 @@ impl State {
         }
         true
     }
-}
-
-fn length_of(extents: &[FileExtent]) -> u64 {
-    extents.iter().map(|extent| u64::from(extent.length)).sum()
 }

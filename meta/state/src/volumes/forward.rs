@@ -18,7 +18,7 @@ use crate::sessions::{self, SessionRequest};
 use crate::{SliceState, State, data, fields};
 use bytes::Bytes;
 use mooseng_core::export::{Operation, Operations, Squash};
-use mooseng_core::extent::{COMMIT_BYTES_MAX, COMMIT_EXTENTS_MAX, SIZE_MAX};
+use mooseng_core::extent::{COMMIT_BYTES_MAX, COMMIT_EXTENTS_MAX, SIZE_MAX, total_length};
 use mooseng_core::id::{IdKind, InodeId, SessionId, VolumeId};
 use mooseng_core::namespace::{
     AclKind, Answer, Attr, FileExtent, FileKind, NewTime, Op, Outcome, Refusal, RenameMode, SET_GID, SET_UID,
@@ -66,7 +66,7 @@ fn low_water_key(request: RequestId) -> [u64; 3] {
 
 fn payload_bytes(op: &Op) -> u64 {
     let Op::Commit { extents, .. } = op else { return 0 };
-    extents.iter().map(|extent| u64::from(extent.length)).sum()
+    total_length(extents)
 }
 
 impl State {
