@@ -24,7 +24,7 @@ pub mod names;
 pub mod ports;
 pub mod task;
 
-use super::{Address, Body, Conn, Env, File, Frame, Listener, NetError, OpenMode, Received, sleep};
+use super::{Address, Body, Env, File, Frame, Listener, NetError, OpenMode, Received, sleep};
 use crate::env::{FrameReceiver, FrameSender};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -129,6 +129,15 @@ fn pattern(key: u64, len: usize) -> Bytes {
 fn frame(head: impl Into<Bytes>, body: Bytes) -> Frame {
     let body = if body.is_empty() { Body::Empty } else { Body::Bytes(body) };
     Frame { head: head.into(), body }
+}
+
+/// Sends a frame without a body.
+async fn send_head(sender: &mut Box<dyn FrameSender>, head: impl Into<Bytes>) {
+    assert_eq!(sender.send(frame(head, Bytes::new())).await, Ok(()));
+}
+
+async fn receive(receiver: &mut Box<dyn FrameReceiver>) -> Received {
+    receiver.recv().await.expect("recv").expect("a frame")
 }
 
 /// Head and body sizes that are likely to expose framing bugs.

@@ -2,11 +2,10 @@
 
 use super::flow::{BlockedSend, fill, filler};
 use super::{
-    Env, MILLISECOND, QUIESCE_TIME, accept_from, accept_one, assert_received, dial_one, expected, frame,
-    listen_at, sent,
+    Env, MILLISECOND, QUIESCE_TIME, accept_from, accept_one, assert_received, dial_one, expected, listen_at,
+    receive, send_head, sent,
 };
 use crate::env::{Address, FrameSender, NetError, sleep};
-use bytes::Bytes;
 
 /// A send on a closed connection must fail within this many attempts.
 const SENDS_MAX: usize = 1_000;
@@ -86,8 +85,7 @@ pub mod dropping_a_send_closes_the_connection {
             count += 1;
         };
         assert!(matches!(end, Err(NetError::Closed { .. })), "after {count} frames: {end:?}");
-        let count = Bytes::from(count.to_string());
-        assert_eq!(signal.send(frame(count, Bytes::new())).await, Ok(()));
+        send_head(&mut signal, count.to_string()).await;
     }
 
     pub async fn dial(env: Env, address: Address) {
@@ -96,8 +94,8 @@ pub mod dropping_a_send_closes_the_connection {
         let accepted = fill(&env, &mut sender, BlockedSend::Cancel).await;
         let after = sender.send(sent(0)).await;
         assert!(matches!(after, Err(NetError::Closed { .. })), "no frame follows half a frame: {after:?}");
-        assert_eq!(signal.send(frame(Bytes::new(), Bytes::new())).await, Ok(()));
-        let reply = wait.recv().await.expect("recv").expect("a frame");
+        send_head(&mut signal, "").await;
+        let reply = receive(&mut wait).await;
         let count = std::str::from_utf8(&reply.head).ok().and_then(|count| count.parse::<u64>().ok());
         let count = count.expect("the peer sends a count");
         assert!(count <= accepted, "{count} frames arrived, {accepted} were accepted");

@@ -2,7 +2,7 @@
 
 use super::{
     Env, MILLISECOND, QUIESCE_TIME, SIZES, accept_from, accept_one, assert_received, dial_one, expected,
-    frame, listen_at, pattern, sent,
+    frame, listen_at, pattern, receive, send_head, sent,
 };
 use crate::env::{Address, FrameSender, Received, sleep, timeout};
 use bytes::Bytes;
@@ -114,9 +114,8 @@ pub mod a_dropped_accept_loses_no_connection {
         }
         let mut callers = BTreeSet::new();
         for conn in conns {
-            let (_sender, mut receiver) = super::super::Conn::split(conn);
-            let found = receiver.recv().await.expect("recv").expect("a frame");
-            assert!(callers.insert(found.head), "duplicate caller");
+            let (_sender, mut receiver) = conn.split();
+            assert!(callers.insert(receive(&mut receiver).await.head), "duplicate caller");
         }
         assert!(dropped > 0, "no accept was ever dropped, so the test is vacuous");
     }
@@ -125,8 +124,7 @@ pub mod a_dropped_accept_loses_no_connection {
         let mut conns = Vec::new();
         for index in 0..CONNECTIONS {
             let (mut sender, receiver) = dial_one(&env, &address).await;
-            let name = Bytes::from(index.to_string());
-            assert_eq!(sender.send(frame(name, Bytes::new())).await, Ok(()));
+            send_head(&mut sender, index.to_string()).await;
             conns.push((sender, receiver));
             sleep(&env, (index as u32 % 4) * MILLISECOND).await;
         }

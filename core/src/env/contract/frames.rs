@@ -2,7 +2,7 @@
 
 use super::{
     Env, SIZES, accept_from, accept_one, assert_received, assert_same, dial_one, expected, frame, listen_at,
-    pattern, sent,
+    pattern, receive, sent,
 };
 use crate::env::{
     Address, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, FrameReceiver, FrameSender, NetError, Received,
@@ -88,8 +88,7 @@ pub mod frame_buffers_are_not_modified {
         let whole = pattern(1, 90_000);
         let mut frames = Vec::new();
         for start in [0, 1, 30_000] {
-            let received = receiver.recv().await.expect("recv").expect("a frame");
-            frames.push((start, received));
+            frames.push((start, receive(&mut receiver).await));
         }
         assert_eq!(receiver.recv().await, Ok(None));
         for (start, received) in frames {
@@ -159,7 +158,7 @@ pub mod many_connections_work_concurrently {
             conns.push(accept_from(&mut listener).await);
         }
         let replies = conns.into_iter().map(|(mut sender, mut receiver)| async move {
-            let request = receiver.recv().await.expect("recv").expect("a frame");
+            let request = receive(&mut receiver).await;
             let reply = frame(request.body.clone(), request.head);
             assert_eq!(sender.send(reply).await, Ok(()));
             assert_eq!(receiver.recv().await, Ok(None));

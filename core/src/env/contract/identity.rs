@@ -1,8 +1,8 @@
 //! Contract for certificates, and for the identities at the ends of a connection. The harness gives both nodes a
 //! credential of one CA.
 
-use super::{Env, MILLISECOND, TRIES_MAX, frame, listen_at};
-use crate::env::{Address, Conn, FrameReceiver, FrameSender, NetError, sleep};
+use super::{Env, accept_from, dial_one, listen_at, receive, send_head};
+use crate::env::{Address, Conn, NetError};
 use crate::id::ClusterId;
 use crate::identity::{
     Certificate, CertificateAuthority, Claims, Credential, Fingerprint, ForeignRegion, MasterKey, PrivateKey,
@@ -44,10 +44,9 @@ pub async fn a_certificate_holds_its_claims(env: Env) {
     let certificate = tool.sign(&authority, &request, &claims).expect("a certificate");
     assert_eq!(tool.read(&certificate), Ok(claims.clone()));
     assert!(tool.read(&authority.certificate).is_err(), "a CA is no principal");
-    assert!(
-        (0..certificate.0.len())
-            .all(|length| tool.read(&Certificate(certificate.0.slice(..length))).is_err())
-    );
+    for length in 0..certificate.0.len() {
+        assert!(tool.read(&Certificate(certificate.0.slice(..length))).is_err());
+    }
     assert!(
         damaged(&request.0).all(|request| tool.sign(&authority, &SigningRequest(request), &claims).is_err())
     );
@@ -116,50 +115,33 @@ pub async fn an_inconsistent_credential_is_not_adopted(env: Env) {
 pub mod each_side_knows_its_peer {
     use super::*;
 
-    pub(super) async fn send(sender: &mut Box<dyn FrameSender>, bytes: impl Into<Bytes>) {
-        assert_eq!(sender.send(frame(bytes, Bytes::new())).await, Ok(()));
-    }
-
-    pub(super) async fn receive(receiver: &mut Box<dyn FrameReceiver>) -> Bytes {
-        receiver.recv().await.expect("recv").expect("a frame").head
-    }
-
     /// Moves to a new CA while it listens, sends that CA to the caller, and then reports each accepted caller.
     pub async fn listen(env: Env, address: Address) {
         let mut listener = listen_at(&env, &address).await;
-        let (mut sender, mut receiver) = listener.accept().await.expect("accept").conn.split();
+        let (mut sender, mut receiver) = accept_from(&mut listener).await;
         let authority = new_authority(&env);
         adopt(&env, &authority, &claims(&env, "meta/7", -1));
-        send(&mut sender, authority.certificate.0).await;
-        send(&mut sender, authority.key.0).await;
+        send_head(&mut sender, authority.certificate.0).await;
+        send_head(&mut sender, authority.key.0).await;
         let mut conns = Vec::new();
         for _ in 0..3 {
             let conn = listener.accept().await.expect("accept").conn;
-            send(&mut sender, format!("{:?}", conn.who())).await;
+            send_head(&mut sender, format!("{:?}", conn.who())).await;
             conns.push(conn);
         }
         receive(&mut receiver).await;
     }
 
-    pub(super) async fn first_connection(env: &Env, address: &Address) -> Box<dyn Conn> {
-        for _ in 0..TRIES_MAX {
-            match env.net().connect(address).await {
-                Ok(conn) => return conn,
-                Err(_) => sleep(env, 10 * MILLISECOND).await,
-            }
-        }
-        panic!("no listener appeared at {address}")
-    }
-
     pub async fn dial(env: Env, address: Address) {
-        let (net, (mut sender, mut reports)) = (env.net(), first_connection(&env, &address).await.split());
-        let certificate = Certificate(receive(&mut reports).await);
-        let authority = CertificateAuthority { certificate, key: PrivateKey(receive(&mut reports).await) };
+        let (net, (mut sender, mut reports)) = (env.net(), dial_one(&env, &address).await);
+        let certificate = Certificate(receive(&mut reports).await.head);
+        let authority =
+            CertificateAuthority { certificate, key: PrivateKey(receive(&mut reports).await.head) };
         let is_untrusted = |conn: Result<_, _>| matches!(conn, Err(NetError::Untrusted { .. }));
         let mut assert_accepted = async |conn: Result<Box<dyn Conn>, NetError>, caller: Option<&Claims>| {
             let conn = conn.expect("a connection");
             assert_eq!(conn.who().map(|server| server.principal.to_string()).as_deref(), Some("meta/7"));
-            assert_eq!(receive(&mut reports).await, format!("{caller:?}"));
+            assert_eq!(receive(&mut reports).await.head, format!("{caller:?}"));
         };
         adopt(&env, &new_authority(&env), &claims(&env, "operator/foreign", -1));
         assert!(is_untrusted(net.connect(&address).await), "the caller does not trust the server");
@@ -178,12 +160,11 @@ pub mod each_side_knows_its_peer {
         }
         let trusted = env.authority().fingerprint(&authority.certificate);
         assert_accepted(net.connect_anonymously(&address, trusted).await, None).await;
-        send(&mut sender, "done").await;
+        send_head(&mut sender, "done").await;
     }
 }
 
 pub mod only_gateways_cross_regions {
-    use super::each_side_knows_its_peer::{first_connection, receive, send};
     use super::*;
 
     fn trust(env: &Env, name: &str, authority: Bytes) {
@@ -200,23 +181,23 @@ pub mod only_gateways_cross_regions {
 
     pub async fn listen(env: Env, address: Address) {
         let mut listener = listen_at(&env, &address).await;
-        let (mut sender, mut receiver) = listener.accept().await.expect("accept").conn.split();
-        let foreign = receive(&mut receiver).await;
+        let (mut sender, mut receiver) = accept_from(&mut listener).await;
+        let foreign = receive(&mut receiver).await.head;
         trust(&env, "west", foreign);
         let authority = new_authority(&env);
         adopt(&env, &authority, &claims(&env, "gateway/a", -1));
-        send(&mut sender, authority.certificate.0).await;
+        send_head(&mut sender, authority.certificate.0).await;
         let conn = listener.accept().await.expect("accept").conn;
         assert_eq!(peer_of(&*conn), "region/west");
-        send(&mut sender, "accepted").await;
+        send_head(&mut sender, "accepted").await;
         receive(&mut receiver).await;
     }
 
     pub async fn dial(env: Env, address: Address) {
-        let (mut sender, mut receiver) = first_connection(&env, &address).await.split();
+        let (mut sender, mut receiver) = dial_one(&env, &address).await;
         let authority = new_authority(&env);
-        send(&mut sender, authority.certificate.0.clone()).await;
-        let foreign = receive(&mut receiver).await;
+        send_head(&mut sender, authority.certificate.0.clone()).await;
+        let foreign = receive(&mut receiver).await.head;
         trust(&env, "east", foreign);
         for principal in ["operator/a", "mount/a", "meta/1", "gateway/revoked"] {
             adopt(&env, &authority, &claims(&env, principal, -1));
@@ -227,6 +208,6 @@ pub mod only_gateways_cross_regions {
         let conn = env.net().connect(&address).await.expect("a connection");
         assert_eq!(peer_of(&*conn), "region/east");
         receive(&mut receiver).await;
-        send(&mut sender, "done").await;
+        send_head(&mut sender, "done").await;
     }
 }

@@ -1,18 +1,7 @@
 //! Contract for listening and connecting.
 
-use super::{Env, accept_from, assert_received, dial_one, expected, frame, listen_at, sent};
-use crate::env::{Address, FrameReceiver, FrameSender, NetError};
-use bytes::Bytes;
-
-/// Waits for the peer's ready signal.
-async fn wait_ready(receiver: &mut Box<dyn FrameReceiver>) {
-    let word = receiver.recv().await.expect("arrives");
-    assert!(word.is_some(), "the other side is gone");
-}
-
-async fn signal_ready(sender: &mut Box<dyn FrameSender>) {
-    assert_eq!(sender.send(frame(Bytes::new(), Bytes::new())).await, Ok(()));
-}
+use super::{Env, accept_from, assert_received, dial_one, expected, listen_at, receive, send_head, sent};
+use crate::env::{Address, NetError};
 
 async fn assert_unreachable(env: &Env, address: &Address) {
     match env.net().connect(address).await {
@@ -37,8 +26,8 @@ pub mod port_zero_binds_a_free_port {
         assert_eq!(known.address(), address, "an explicit port is unchanged");
         let (mut sender, _receiver) = accept_from(&mut known).await;
         for listener in [&mut one, &mut two] {
-            let name = Bytes::from(listener.address().as_str().to_owned());
-            assert_eq!(sender.send(frame(name, Bytes::new())).await, Ok(()));
+            let name = listener.address().as_str().to_owned();
+            send_head(&mut sender, name).await;
             let (_sender, mut receiver) = accept_from(listener).await;
             assert_received(receiver.recv().await, &expected(1), "at the port it was given");
         }
@@ -47,7 +36,7 @@ pub mod port_zero_binds_a_free_port {
     pub async fn dial(env: Env, address: Address) {
         let (_sender, mut receiver) = dial_one(&env, &address).await;
         for _ in 0..2 {
-            let received = receiver.recv().await.expect("recv").expect("a frame");
+            let received = receive(&mut receiver).await;
             let found = Address::new(std::str::from_utf8(&received.head).expect("an address is text"));
             let (mut sender, _receiver) = dial_one(&env, &found).await;
             assert_eq!(sender.send(sent(1)).await, Ok(()));
@@ -80,9 +69,7 @@ pub mod an_address_in_use_is_refused {
 pub mod connect_fails_without_a_listener {
     use super::*;
 
-    pub async fn listen(env: Env, address: Address) {
-        let _ = (env, address);
-    }
+    pub async fn listen(_env: Env, _address: Address) {}
 
     pub async fn dial(env: Env, address: Address) {
         assert_unreachable(&env, &address).await;
@@ -96,20 +83,20 @@ pub mod dropping_a_listener_keeps_its_connections {
         let mut listener = listen_at(&env, &address).await;
         let (mut sender, mut receiver) = accept_from(&mut listener).await;
         drop(listener);
-        signal_ready(&mut sender).await;
-        wait_ready(&mut receiver).await;
+        send_head(&mut sender, "ready").await;
+        receive(&mut receiver).await;
         let mut again = listen_at(&env, &address).await;
-        signal_ready(&mut sender).await;
+        send_head(&mut sender, "ready").await;
         let (_sender, mut fresh) = accept_from(&mut again).await;
         assert_received(fresh.recv().await, &expected(2), "through the second listener");
     }
 
     pub async fn dial(env: Env, address: Address) {
         let (mut sender, mut receiver) = dial_one(&env, &address).await;
-        wait_ready(&mut receiver).await;
+        receive(&mut receiver).await;
         assert_unreachable(&env, &address).await;
-        signal_ready(&mut sender).await;
-        wait_ready(&mut receiver).await;
+        send_head(&mut sender, "ready").await;
+        receive(&mut receiver).await;
         let (mut fresh, _receiver) = dial_one(&env, &address).await;
         assert_eq!(fresh.send(sent(2)).await, Ok(()));
     }
