@@ -164,13 +164,6 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_cluster_is_refused() {
-        let of = |cluster| LocalHello::new(versions(1, 1), Some(ClusterId(cluster)), "1.4");
-        assert!(negotiate(&of(7), &of(7).head()).is_ok());
-        assert!(negotiate(&of(7), &of(8).head()).is_err());
-    }
-
-    #[test]
     fn a_peer_of_another_cluster_is_rejected() {
         let of = |cluster: Option<u64>| LocalHello::new(versions(1, 1), cluster.map(ClusterId), "1.4");
         for (ours, theirs, fits) in [

@@ -239,6 +239,7 @@ impl InFlightTable {
 
 #[cfg(test)]
 mod tests {
+    use super::CallClass::{HighPriority, OneWay, Ordinary};
     use super::*;
 
     fn handle() -> AbortHandle {
@@ -259,47 +260,43 @@ mod tests {
         })
     }
 
+    fn offer(
+        table: &mut InFlightTable,
+        number: u64,
+        class: CallClass,
+        bytes: usize,
+    ) -> Result<(), AdmitError> {
+        table.admit(number, class, (at(0), at(9)), bytes, handle())
+    }
+
     /// Calls that wait for one-way messages must not block those messages.
     #[test]
     fn one_way_calls_have_a_separate_limit() {
         let mut in_flight = InFlightTable::new(limits(2, 2));
         let one_way = [CALL_NUMBER_END, CALL_NUMBER_END + 1, CALL_NUMBER_END + 2];
-        assert_eq!(
-            [1, 2].map(|number| in_flight.admit(number, CallClass::Ordinary, (at(0), at(9)), 1, handle())),
-            [Ok(()); 2]
-        );
-        assert_eq!(
-            in_flight.admit(3, CallClass::Ordinary, (at(0), at(9)), 1, handle()),
-            Err(AdmitError::Overloaded)
-        );
-        let admitted =
-            one_way.map(|number| in_flight.admit(number, CallClass::OneWay, (at(0), at(9)), 1, handle()));
+        assert_eq!([1, 2].map(|number| offer(&mut in_flight, number, Ordinary, 1)), [Ok(()); 2]);
+        assert_eq!(offer(&mut in_flight, 3, Ordinary, 1), Err(AdmitError::Overloaded));
+        let admitted = one_way.map(|number| offer(&mut in_flight, number, OneWay, 1));
         assert_eq!(admitted, [Ok(()), Ok(()), Err(AdmitError::Overloaded)]);
         assert!(in_flight.finish(one_way[0]));
-        assert_eq!(
-            in_flight.admit(3, CallClass::Ordinary, (at(0), at(9)), 1, handle()),
-            Err(AdmitError::Overloaded)
-        );
-        assert_eq!(in_flight.admit(one_way[2], CallClass::OneWay, (at(0), at(9)), 1, handle()), Ok(()));
+        assert_eq!(offer(&mut in_flight, 3, Ordinary, 1), Err(AdmitError::Overloaded));
+        assert_eq!(offer(&mut in_flight, one_way[2], OneWay, 1), Ok(()));
     }
 
     /// A caller that has exhausted the capacity must still be able to renew its session.
     #[test]
     fn high_priority_calls_bypass_the_capacity_up_to_their_own_limit() {
         let mut in_flight = InFlightTable::new(limits(1, 1));
-        let mut admit = |number, class| in_flight.admit(number, class, (at(0), at(9)), 90, handle());
-        assert_eq!(admit(1, CallClass::Ordinary), Ok(()));
-        assert_eq!(admit(2, CallClass::Ordinary), Err(AdmitError::Overloaded));
-        let admitted = (3..9_999).filter(|number| admit(*number, CallClass::HighPriority).is_ok());
+        let mut admit = |number, class| offer(&mut in_flight, number, class, 90);
+        assert_eq!(admit(1, Ordinary), Ok(()));
+        assert_eq!(admit(2, Ordinary), Err(AdmitError::Overloaded));
+        let admitted = (3..9_999).filter(|number| admit(*number, HighPriority).is_ok());
         assert!(admitted.eq(3..3 + CONNECTION_HIGH_PRIORITY_MAX as u64));
         assert!(in_flight.finish(3));
-        assert_eq!(in_flight.admit(9_999, CallClass::HighPriority, (at(0), at(9)), 90, handle()), Ok(()));
-        assert_eq!(
-            in_flight.admit(2, CallClass::Ordinary, (at(0), at(9)), 1, handle()),
-            Err(AdmitError::Overloaded)
-        );
+        assert_eq!(offer(&mut in_flight, 9_999, HighPriority, 90), Ok(()));
+        assert_eq!(offer(&mut in_flight, 2, Ordinary, 1), Err(AdmitError::Overloaded));
         assert!(in_flight.finish(1));
-        assert_eq!(in_flight.admit(2, CallClass::Ordinary, (at(0), at(9)), 1, handle()), Ok(()));
+        assert_eq!(offer(&mut in_flight, 2, Ordinary, 1), Ok(()));
     }
 
     #[test]
@@ -307,22 +304,16 @@ mod tests {
         let limits = limits(3, 2);
         let mut first = InFlightTable::new(limits.clone());
         let mut second = InFlightTable::new(limits.clone());
-        assert_eq!(first.admit(1, CallClass::Ordinary, (at(0), at(9)), 40, handle()), Ok(()));
-        assert_eq!(first.admit(2, CallClass::Ordinary, (at(0), at(9)), 40, handle()), Ok(()));
-        assert_eq!(
-            first.admit(3, CallClass::Ordinary, (at(0), at(9)), 1, handle()),
-            Err(AdmitError::Overloaded)
-        );
-        assert_eq!(second.admit(1, CallClass::Ordinary, (at(0), at(9)), 21, handle()), Ok(()));
+        assert_eq!(offer(&mut first, 1, Ordinary, 40), Ok(()));
+        assert_eq!(offer(&mut first, 2, Ordinary, 40), Ok(()));
+        assert_eq!(offer(&mut first, 3, Ordinary, 1), Err(AdmitError::Overloaded));
+        assert_eq!(offer(&mut second, 1, Ordinary, 21), Ok(()));
         assert_eq!(second.reserved, Some(1), "the bytes exceed the shared capacity");
-        assert_eq!(
-            second.admit(2, CallClass::Ordinary, (at(0), at(9)), 21, handle()),
-            Err(AdmitError::Overloaded)
-        );
-        assert_eq!(second.admit(2, CallClass::Ordinary, (at(0), at(9)), 20, handle()), Ok(()));
-        assert!(limits.admit(CallClass::Ordinary, 0).is_none());
+        assert_eq!(offer(&mut second, 2, Ordinary, 21), Err(AdmitError::Overloaded));
+        assert_eq!(offer(&mut second, 2, Ordinary, 20), Ok(()));
+        assert!(limits.admit(Ordinary, 0).is_none());
         assert!(first.finish(1));
-        assert!(limits.admit(CallClass::Ordinary, 40).is_some());
+        assert!(limits.admit(Ordinary, 40).is_some());
         drop((first, second));
         assert_eq!((limits.calls.load(Ordering::Relaxed), limits.bytes.load(Ordering::Relaxed)), (0, 0));
     }
@@ -331,13 +322,10 @@ mod tests {
     fn each_connection_gets_one_call_while_others_fill_the_capacity() {
         let limits = limits(1, 9);
         let (mut busy, mut other) = (InFlightTable::new(limits.clone()), InFlightTable::new(limits.clone()));
-        assert_eq!(busy.admit(1, CallClass::Ordinary, (at(0), at(9)), 100, handle()), Ok(()));
+        assert_eq!(offer(&mut busy, 1, Ordinary, 100), Ok(()));
         for number in [1, 2] {
-            assert_eq!(other.admit(number, CallClass::Ordinary, (at(0), at(9)), 1, handle()), Ok(()));
-            assert_eq!(
-                other.admit(3, CallClass::Ordinary, (at(0), at(9)), 1, handle()),
-                Err(AdmitError::Overloaded)
-            );
+            assert_eq!(offer(&mut other, number, Ordinary, 1), Ok(()));
+            assert_eq!(offer(&mut other, 3, Ordinary, 1), Err(AdmitError::Overloaded));
             assert!(other.finish(number));
         }
         assert_eq!(limits.calls(), 1);
@@ -346,22 +334,19 @@ mod tests {
     #[test]
     fn a_call_larger_than_the_limit_is_admitted_alone() {
         let limits = limits(9, 9);
-        let large = limits.admit(CallClass::Ordinary, 500).expect("nothing else is in flight");
-        assert!(limits.admit(CallClass::Ordinary, 1).is_none());
+        let large = limits.admit(Ordinary, 500).expect("nothing else is in flight");
+        assert!(limits.admit(Ordinary, 1).is_none());
         drop(large);
-        assert!(limits.admit(CallClass::Ordinary, 1).is_some());
+        assert!(limits.admit(Ordinary, 1).is_some());
     }
 
     #[test]
     fn calls_expire_in_deadline_order_and_are_aborted() {
         let mut in_flight = InFlightTable::new(limits(9, 9));
         let late = handle();
-        in_flight.admit(1, CallClass::Ordinary, (at(0), at(20)), 0, late.clone()).unwrap();
-        in_flight.admit(2, CallClass::Ordinary, (at(0), at(10)), 0, handle()).unwrap();
-        assert_eq!(
-            in_flight.admit(2, CallClass::Ordinary, (at(0), at(10)), 0, handle()),
-            Err(AdmitError::NumberInUse)
-        );
+        in_flight.admit(1, Ordinary, (at(0), at(20)), 0, late.clone()).unwrap();
+        in_flight.admit(2, Ordinary, (at(0), at(10)), 0, handle()).unwrap();
+        assert_eq!(in_flight.admit(2, Ordinary, (at(0), at(10)), 0, handle()), Err(AdmitError::NumberInUse));
         assert_eq!(in_flight.due(), Some(at(10)));
         assert_eq!(in_flight.expire(at(9)), None);
         assert_eq!(in_flight.expire(at(15)), Some(2));

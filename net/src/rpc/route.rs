@@ -246,11 +246,8 @@ mod tests {
     #[test]
     fn a_hint_is_followed_at_once() {
         let mut route = Route::new(servers(), 0);
-        let wait = route.miss(
-            &Address::new("a:1"),
-            Miss::NotLeader(Some(Address::new("c:1"))),
-            &mut stream(0, "", 0, 0),
-        );
+        let hint = Miss::NotLeader(Some(Address::new("c:1")));
+        let wait = route.miss(&Address::new("a:1"), hint, &mut stream(0, "", 0, 0));
         assert_eq!((route.current().as_str(), wait), ("c:1", Duration::ZERO));
     }
 
