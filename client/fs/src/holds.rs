@@ -376,93 +376,89 @@ impl Holds {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn inode(raw: u64) -> InodeId {
-        InodeId::from_raw(raw).unwrap()
-    }
+    use crate::cache::tests::file;
 
     fn all(_: InodeId) -> bool {
         true
     }
 
+    fn release(holds: &mut Holds) -> Option<Released> {
+        holds.release(GroupId::ROOT, all)
+    }
+
     fn released(number: u64, raw: u64) -> Option<Released> {
-        Some(Released { number, inodes: vec![inode(raw)], created: BTreeMap::new() })
+        Some(Released { number, inodes: vec![file(raw)], created: BTreeMap::new() })
     }
 
     #[test]
     fn an_update_lists_only_the_inodes_of_its_group() {
         let (mut holds, is_even) = (Holds::default(), |inode: InodeId| inode.raw().is_multiple_of(2));
-        (6..10).for_each(|raw| _ = holds.open(inode(raw), true));
-        (6..8).for_each(|raw| holds.close(inode(raw), true, |_| false));
-        let lost = holds.begin_create(inode(3));
+        (6..10).for_each(|raw| _ = holds.open(file(raw), true));
+        (6..8).for_each(|raw| holds.close(file(raw), true, |_| false));
+        let lost = holds.begin_create(file(3));
         holds.create_failed(lost, true);
-        assert_eq!(holds.attach(is_even), (6, vec![inode(8)], vec![inode(8)]));
+        assert_eq!(holds.attach(is_even), (6, vec![file(8)], vec![file(8)]));
         assert_eq!(holds.release(GroupId(2), is_even), released(7, 6));
         assert!(!holds.has_pending_release(GroupId(2), is_even));
-        assert_eq!(
-            holds.release(GroupId::ROOT, all).map(|rest| (rest.inodes, rest.created.len())),
-            Some((vec![inode(7)], 1))
-        );
+        let rest = release(&mut holds).expect("a release is pending");
+        assert_eq!((rest.inodes, rest.created.len()), (vec![file(7)], 1));
     }
 
     #[test]
     fn only_the_last_close_is_reported() {
         let mut holds = Holds::default();
-        assert_eq!((holds.open(inode(7), false), holds.open(inode(7), false)), (Some(1), Some(2)));
-        holds.granted(inode(7));
-        holds.close(inode(7), false, |_| false);
-        assert_eq!((holds.release(GroupId::ROOT, all), holds.in_use().count()), (None, 1));
-        holds.close(inode(7), false, |_| false);
+        assert_eq!((holds.open(file(7), false), holds.open(file(7), false)), (Some(1), Some(2)));
+        holds.granted(file(7));
+        holds.close(file(7), false, |_| false);
+        assert_eq!((release(&mut holds), holds.in_use().count()), (None, 1));
+        holds.close(file(7), false, |_| false);
         assert!(holds.in_use().count() == 0 && holds.has_pending_release(GroupId::ROOT, all));
-        assert_eq!(holds.release(GroupId::ROOT, all), released(3, 7));
-        assert_eq!(holds.release(GroupId::ROOT, all), None);
+        assert_eq!(release(&mut holds), released(3, 7));
+        assert_eq!(release(&mut holds), None);
     }
 
     #[test]
     fn an_uncertain_open_needs_a_release_but_a_refused_one_does_not() {
         let mut holds = Holds::default();
-        holds.open(inode(7), false);
-        holds.close(inode(7), false, |_| false);
-        assert_eq!(holds.release(GroupId::ROOT, all), None);
-        holds.open(inode(7), false);
-        holds.close(inode(7), true, |_| false);
-        holds.open(inode(7), false);
-        assert_eq!(holds.release(GroupId::ROOT, all), None, "it is open again");
+        holds.open(file(7), false);
+        holds.close(file(7), false, |_| false);
+        assert_eq!(release(&mut holds), None);
+        holds.open(file(7), false);
+        holds.close(file(7), true, |_| false);
+        holds.open(file(7), false);
+        assert_eq!(release(&mut holds), None, "it is open again");
         holds.attach(all);
-        holds.close(inode(7), false, |_| false);
-        assert_eq!(holds.release(GroupId::ROOT, all), released(5, 7), "the attach reported it as open");
+        holds.close(file(7), false, |_| false);
+        assert_eq!(release(&mut holds), released(5, 7), "the attach reported it as open");
     }
 
     #[test]
     fn a_deferred_close_is_reported_when_it_ends() {
         let mut holds = Holds::default();
-        holds.open(inode(7), false);
-        holds.granted(inode(7));
-        assert_eq!(holds.reopen(inode(7), || Some(())), None, "it is not closed");
-        holds.close(inode(7), false, |may_defer| may_defer);
-        assert_eq!(holds.reopen(inode(7), || Some(())), Some(()));
-        holds.end_deferred(inode(7));
-        holds.close(inode(7), false, |may_defer| may_defer);
-        assert_eq!((holds.release(GroupId::ROOT, all), holds.in_use().count()), (None, 0));
-        holds.end_deferred(inode(7));
-        assert_eq!(
-            (holds.reopen(inode(7), || Some(())), holds.release(GroupId::ROOT, all)),
-            (None, released(2, 7))
-        );
+        holds.open(file(7), false);
+        holds.granted(file(7));
+        assert_eq!(holds.reopen(file(7), || Some(())), None, "it is not closed");
+        holds.close(file(7), false, |may_defer| may_defer);
+        assert_eq!(holds.reopen(file(7), || Some(())), Some(()));
+        holds.end_deferred(file(7));
+        holds.close(file(7), false, |may_defer| may_defer);
+        assert_eq!((release(&mut holds), holds.in_use().count()), (None, 0));
+        holds.end_deferred(file(7));
+        assert_eq!((holds.reopen(file(7), || Some(())), release(&mut holds)), (None, released(2, 7)));
     }
 
     #[test]
     fn an_open_by_request_cancels_a_deferred_close() {
         let stays_open = |end: fn(&mut Holds)| {
             let mut holds = Holds::default();
-            holds.open(inode(7), false);
-            holds.granted(inode(7));
-            holds.close(inode(7), false, |may_defer| may_defer);
-            holds.open(inode(7), true);
+            holds.open(file(7), false);
+            holds.granted(file(7));
+            holds.close(file(7), false, |may_defer| may_defer);
+            holds.open(file(7), true);
             end(&mut holds);
-            holds.is_open(inode(7)) && holds.release(GroupId::ROOT, all).is_none()
+            holds.is_open(file(7)) && release(&mut holds).is_none()
         };
-        let ends: [fn(&mut Holds); 2] = [|holds| holds.end_deferred(inode(7)), |holds| _ = holds.attach(all)];
+        let ends: [fn(&mut Holds); 2] = [|holds| holds.end_deferred(file(7)), |holds| _ = holds.attach(all)];
         assert_eq!(ends.map(stays_open), [true; 2]);
     }
 
@@ -470,17 +466,17 @@ mod tests {
     fn a_close_is_not_deferred_while_the_leader_may_count_a_writer() {
         let mut holds = Holds::default();
         let is_deferred = |holds: &mut Holds, writes| {
-            holds.open(inode(7), writes);
-            holds.granted(inode(7));
-            holds.close(inode(7), false, |may_defer| may_defer);
+            holds.open(file(7), writes);
+            holds.granted(file(7));
+            holds.close(file(7), false, |may_defer| may_defer);
             !holds.has_pending_release(GroupId::ROOT, all)
         };
         assert!(!is_deferred(&mut holds, true));
-        let overtaken = holds.release(GroupId::ROOT, all).expect("a release is pending");
+        let overtaken = release(&mut holds).expect("a release is pending");
         assert!(!is_deferred(&mut holds, false));
         holds.confirmed(&overtaken);
         assert!(!is_deferred(&mut holds, false));
-        let last = holds.release(GroupId::ROOT, all).expect("a release is pending");
+        let last = release(&mut holds).expect("a release is pending");
         holds.confirmed(&last);
         assert!(is_deferred(&mut holds, false));
     }
@@ -489,9 +485,9 @@ mod tests {
     fn deferred_closes_do_not_count_against_the_limit_of_open_files() {
         let mut holds = Holds::default();
         for raw in 1..=2 * OPENS_MAX as u64 {
-            assert!(holds.open(inode(raw), false).is_some());
+            assert!(holds.open(file(raw), false).is_some());
             if raw <= OPENS_MAX as u64 {
-                holds.close(inode(raw), false, |may_defer| may_defer);
+                holds.close(file(raw), false, |may_defer| may_defer);
             }
         }
     }
@@ -499,7 +495,7 @@ mod tests {
     #[test]
     fn low_water_is_the_oldest_update_in_flight() {
         let mut holds = Holds::default();
-        assert_eq!([1, 2].map(|raw| holds.open(inode(raw), false)), [Some(1), Some(2)]);
+        assert_eq!([1, 2].map(|raw| holds.open(file(raw), false)), [Some(1), Some(2)]);
         assert_eq!(holds.low_water(), 1);
         holds.end_update(1);
         assert_eq!(holds.low_water(), 2);
@@ -511,10 +507,10 @@ mod tests {
     fn the_number_of_open_files_is_limited() {
         let mut holds = Holds::default();
         for raw in 2..OPENS_MAX as u64 + 2 {
-            assert!(holds.open(inode(raw), false).is_some());
+            assert!(holds.open(file(raw), false).is_some());
         }
-        assert_eq!(holds.open(inode(1), false), None);
-        assert!(holds.open(inode(2), false).is_some());
+        assert_eq!(holds.open(file(1), false), None);
+        assert!(holds.open(file(2), false).is_some());
     }
 
     #[test]
@@ -522,16 +518,16 @@ mod tests {
         let mut holds = Holds::default();
         let first = holds.begin_create(InodeId::ROOT);
         assert_eq!(holds.low_water(), first);
-        assert!(holds.created(inode(7), first));
-        holds.close(inode(7), false, |_| false);
+        assert!(holds.created(file(7), first));
+        holds.close(file(7), false, |_| false);
         let second = holds.begin_create(InodeId::ROOT);
-        assert_eq!(holds.release(GroupId::ROOT, all), released(3, 7), "the close of another file");
-        assert!(holds.created(inode(8), second));
+        assert_eq!(release(&mut holds), released(3, 7), "the close of another file");
+        assert!(holds.created(file(8), second));
         let third = holds.begin_create(InodeId::ROOT);
         holds.attach(all);
-        assert!(!holds.created(inode(9), third), "a later attach did not list it");
-        assert_eq!(holds.release(GroupId::ROOT, all), released(6, 9));
-        assert_eq!(holds.release(GroupId::ROOT, all), None);
+        assert!(!holds.created(file(9), third), "a later attach did not list it");
+        assert_eq!(release(&mut holds), released(6, 9));
+        assert_eq!(release(&mut holds), None);
     }
 
     #[test]
@@ -539,10 +535,10 @@ mod tests {
         let mut holds = Holds::default();
         let mut oldest = holds.begin_create(InodeId::ROOT);
         for raw in 1..=20 {
-            holds.open(inode(raw), false);
-            holds.close(inode(raw), true, |_| false);
+            holds.open(file(raw), false);
+            holds.close(file(raw), true, |_| false);
             let newer = holds.begin_create(InodeId::ROOT);
-            holds.release(GroupId::ROOT, all);
+            release(&mut holds);
             holds.create_failed(std::mem::replace(&mut oldest, newer), false);
             assert_eq!(holds.released.len(), 1, "one create is always in flight");
         }
@@ -551,18 +547,15 @@ mod tests {
     }
 
     /// Another process on this mount opens and closes the new file before the create's reply arrives.
-    fn close_before_create_reply(holds: &mut Holds) -> bool {
-        let number = holds.begin_create(InodeId::ROOT);
-        holds.open(inode(7), false);
-        holds.granted(inode(7));
-        holds.close(inode(7), false, |_| false);
-        holds.release(GroupId::ROOT, all);
-        holds.created(inode(7), number)
-    }
-
     #[test]
     fn a_release_racing_with_a_create_is_detected() {
-        assert!(!close_before_create_reply(&mut Holds::default()));
+        let mut holds = Holds::default();
+        let number = holds.begin_create(InodeId::ROOT);
+        holds.open(file(7), false);
+        holds.granted(file(7));
+        holds.close(file(7), false, |_| false);
+        release(&mut holds);
+        assert!(!holds.created(file(7), number));
     }
 
     #[test]
@@ -572,16 +565,11 @@ mod tests {
         holds.create_failed(refused, false);
         assert!(!holds.has_pending_release(GroupId::ROOT, all));
         holds.create_failed(lost, true);
-        let update = holds.release(GroupId::ROOT, all).expect("a release is pending");
-        assert_eq!(
-            update,
-            Released { number: 3, inodes: Vec::new(), created: [(lost, GroupId::ROOT)].into() }
-        );
+        let update = release(&mut holds).expect("a release is pending");
+        let created = BTreeMap::from([(lost, GroupId::ROOT)]);
+        assert_eq!(update, Released { number: 3, inodes: Vec::new(), created: created.clone() });
         assert!(!holds.has_pending_release(GroupId::ROOT, all));
         holds.requeue(&update);
-        assert_eq!(
-            holds.release(GroupId::ROOT, all).map(|update| update.created),
-            Some([(lost, GroupId::ROOT)].into())
-        );
+        assert_eq!(release(&mut holds).map(|update| update.created), Some(created));
     }
 }

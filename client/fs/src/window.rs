@@ -58,27 +58,12 @@ mod tests {
     fn the_oldest_unanswered_request_holds_the_window() {
         let group = GroupId::ROOT;
         let mut window = Window::new(FailureDomain::Group(group), 3);
-        assert_eq!(
-            [
-                window.take(group, false),
-                window.take(group, false),
-                window.take(group, false),
-                window.take(group, false)
-            ],
-            [Some(1), Some(2), Some(3), None]
-        );
+        assert_eq!([(); 4].map(|()| window.take(group, false)), [Some(1), Some(2), Some(3), None]);
         window.done(2);
         assert_eq!((window.low_water(), window.take(group, false)), (1, None));
         window.done(1);
-        assert_eq!(
-            (
-                window.low_water(),
-                window.take(group, false),
-                window.take(group, false),
-                window.take(group, false)
-            ),
-            (3, Some(4), Some(5), None)
-        );
+        assert_eq!(window.low_water(), 3);
+        assert_eq!([(); 3].map(|()| window.take(group, false)), [Some(4), Some(5), None]);
     }
 
     #[test]

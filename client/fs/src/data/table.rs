@@ -448,9 +448,9 @@ pub(super) mod tests {
         )
     }
 
-    fn table() -> ServerTable {
+    pub(in crate::data) fn table_of(servers: impl IntoIterator<Item = ListedServer>) -> ServerTable {
         let mut table = ServerTable::default();
-        table.update(Vec::from_iter((1..=4).map(server)).into());
+        table.update(Vec::from_iter(servers).into());
         table
     }
 
@@ -465,7 +465,7 @@ pub(super) mod tests {
 
     #[test]
     fn a_recently_failed_server_is_a_last_resort() {
-        let mut table = table();
+        let mut table = table_of((1..=4).map(server));
         table.failed(ServerId(2), at(0));
         assert_eq!(usable(&table, 3, at(10)), [1, 3, 4]);
         assert_eq!(usable(&table, 4, at(10)), [1, 2, 3, 4]);
@@ -480,8 +480,7 @@ pub(super) mod tests {
     fn a_full_server_is_not_usable() {
         let mut servers: Vec<ListedServer> = (1..=3).map(server).collect();
         servers[0].free = FREE_BYTES_MIN - 1;
-        let mut table = ServerTable::default();
-        table.update(servers.into());
+        let table = table_of(servers);
         assert_eq!(usable(&table, 3, at(0)), [2, 3]);
     }
 
@@ -489,8 +488,7 @@ pub(super) mod tests {
     fn a_draining_server_is_used_only_for_full_redundancy() {
         let mut servers: Vec<ListedServer> = (1..=4).map(server).collect();
         (servers[0].draining, servers[1].alive) = (true, false);
-        let mut table = ServerTable::default();
-        table.update(servers.into());
+        let table = table_of(servers);
         assert_eq!(usable(&table, 2, at(0)), [3, 4]);
         assert_eq!(usable(&table, 3, at(0)), [1, 3, 4]);
     }
@@ -500,8 +498,7 @@ pub(super) mod tests {
     fn a_server_of_unknown_capacity_is_usable() {
         let mut servers: Vec<ListedServer> = (1..=3).map(server).collect();
         (servers[2].total, servers[2].free) = (0, 0);
-        let mut table = ServerTable::default();
-        table.update(servers.into());
+        let table = table_of(servers);
         assert_eq!(usable(&table, 3, at(0)), [1, 2, 3]);
         let slice = SliceId::from_raw(1).unwrap();
         assert_eq!(table.placer.place(slice, &[], |disk| disk.weight == 1 << 40).count(), 3);
@@ -510,7 +507,7 @@ pub(super) mod tests {
     #[test]
     fn the_placer_is_built_again_only_if_its_inputs_change() {
         let is_kept = |last| {
-            let mut table = table();
+            let mut table = table_of((1..=4).map(server));
             let before = table.placer.clone();
             table.update(Vec::from_iter((1..=3).map(server).chain([last])).into());
             Arc::ptr_eq(&before, &table.placer)
@@ -524,7 +521,7 @@ pub(super) mod tests {
 
     #[test]
     fn reads_prefer_healthy_servers_in_the_same_rack() {
-        let mut table = table();
+        let mut table = table_of((1..=4).map(server));
         let parts = [None, Some(ServerId(1)), Some(ServerId(2)), Some(ServerId(3)), Some(ServerId(9))];
         let slice = SliceId::new(0, Slot::default(), 5).unwrap();
         let order = |table: &ServerTable, salt| table.order(slice, &parts, "rack 2", salt, at(0));
@@ -537,7 +534,7 @@ pub(super) mod tests {
 
     #[test]
     fn hedge_delay_follows_the_slowest_server() {
-        let mut table = table();
+        let mut table = table_of((1..=4).map(server));
         let (min, max) = (Duration::from_millis(5), Duration::from_millis(200));
         assert_eq!(table.hedge_delay(&[ServerId(1)], min, max), min);
         table.succeeded(ServerId(1), Some(Duration::from_millis(10)));

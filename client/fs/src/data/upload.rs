@@ -214,23 +214,24 @@ impl PartPlacement {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::table::tests::server;
-    use crate::data::table::{ListedServer, ServerTable};
+    use crate::data::table::ListedServer;
+    use crate::data::table::tests::{server, table_of};
     use mooseng_core::id::Slot;
     use mooseng_core::label::DiskKind;
     use mooseng_core::time::Instant;
 
     fn targets(servers: u64, free: u64) -> UploadTargets {
-        let mut table = ServerTable::default();
-        table.update(
-            Vec::from_iter((1..=servers).map(|number| ListedServer { free, ..server(number) })).into(),
-        );
+        let table = table_of((1..=servers).map(|number| ListedServer { free, ..server(number) }));
         table.targets(StorageClass::copies(1).unwrap(), None, Instant::ZERO)
     }
 
     fn upload(class: &str, servers: u64) -> SliceUpload {
         let slice = SliceId::new(0, Slot::default(), 9).unwrap();
         SliceUpload::new(slice, class.parse().unwrap(), targets(servers, 1 << 30))
+    }
+
+    fn lacks_space(status: &UploadStatus) -> bool {
+        matches!(status, UploadStatus::Failed(DataError::NoSpace { .. }))
     }
 
     #[test]
@@ -287,13 +288,9 @@ mod tests {
             }
             assert_eq!(upload.sends(), []);
             let status = upload.status(false);
-            assert_eq!(
-                matches!(status, UploadStatus::Durable(_)),
-                enough,
-                "{class} on {servers}: {status:?}"
-            );
-            let timed_out = upload.status(true);
-            assert_eq!(matches!(timed_out, UploadStatus::Failed(DataError::NoSpace { .. })), !enough);
+            let is_durable = matches!(status, UploadStatus::Durable(_));
+            assert_eq!(is_durable, enough, "{class} on {servers}: {status:?}");
+            assert_eq!(lacks_space(&upload.status(true)), !enough);
         }
     }
 
@@ -304,7 +301,7 @@ mod tests {
             upload.failed(index, server, PutFailure::Full);
         }
         assert_eq!(upload.sends(), []);
-        assert!(matches!(upload.status(false), UploadStatus::Failed(DataError::NoSpace { .. })));
+        assert!(lacks_space(&upload.status(false)));
     }
 
     #[test]
@@ -315,17 +312,14 @@ mod tests {
             [("copies=2", 1 << 30, 2, 0), ("copies=2", 0, 1, 1), ("copies=2,strict", 0, 1, 0)]
         {
             let class: StorageClass = class.parse().unwrap();
-            let mut table = ServerTable::default();
-            table.update(
-                Vec::from_iter((3..30).map(server).chain([in_pool(1, 1 << 30), in_pool(2, free)])).into(),
-            );
+            let table = table_of((3..30).map(server).chain([in_pool(1, 1 << 30), in_pool(2, free)]));
             let targets = table.targets(class, Some(label), Instant::ZERO);
             let mut upload = SliceUpload::new(SliceId::from_raw(9).unwrap(), class, targets);
             let sends = upload.sends();
             assert_eq!(sends.iter().filter(|(_, server)| server.0 <= 2).count(), inside);
             assert_eq!(sends.len(), inside + outside);
             sends.iter().for_each(|(index, server)| upload.stored(*index, *server));
-            let has_failed = matches!(upload.status(false), UploadStatus::Failed(DataError::NoSpace { .. }));
+            let has_failed = lacks_space(&upload.status(false));
             assert_eq!([has_failed, table.is_full(class, Some(label))], [class.strict(); 2]);
         }
     }
@@ -337,8 +331,7 @@ mod tests {
             let kind = if number < 30 { DiskKind::Flash } else { DiskKind::Spinning };
             ListedServer { server: ServerId(number), kind, ..server(number / 10) }
         };
-        let mut table = ServerTable::default();
-        table.update(Vec::from_iter((10..40).map(disk)).into());
+        let mut table = table_of((10..40).map(disk));
         let class = StorageClass::default();
         for expected in [&[1, 1, 2, 3][..], &[2, 3]] {
             let targets = table.targets(class, Some(Label::SSD), Instant::ZERO);
@@ -365,12 +358,7 @@ mod tests {
         for (full, expected) in [(0, false), (2, true)] {
             upload.retry(targets(full, 0));
             assert_eq!(upload.sends(), []);
-            let status = upload.status(false);
-            assert_eq!(
-                matches!(status, UploadStatus::Failed(DataError::NoSpace { .. })),
-                expected,
-                "{full} are full"
-            );
+            assert_eq!(lacks_space(&upload.status(false)), expected, "{full} are full");
         }
     }
 }

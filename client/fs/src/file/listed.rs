@@ -172,13 +172,9 @@ impl ListedFiles {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_core::id::{IdKind, Slot};
+    use crate::cache::tests::file;
 
     const NOW: Instant = Instant::ZERO;
-
-    fn file(number: u64) -> InodeId {
-        InodeId::new(0, IdKind::File, Slot::default(), number).unwrap()
-    }
 
     /// The even files come first, and the names descend.
     fn listed() -> ListedFiles {

@@ -95,49 +95,46 @@ impl PageVersions {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn inode(raw: u64) -> InodeId {
-        InodeId::from_raw(raw).unwrap()
-    }
+    use crate::cache::tests::file;
 
     #[test]
     fn pages_are_valid_until_another_client_changes_the_file() {
-        let (mut pages, file) = (PageVersions::new(9), inode(1));
-        assert!(!pages.opened(file, 5), "first open");
-        assert!(pages.opened(file, 5));
-        pages.changed(file, 6);
-        assert!(pages.opened(file, 6), "it was changed here");
-        pages.changed(file, 8);
-        assert!(!pages.opened(file, 8), "another client created version 7");
-        assert!(pages.opened(file, 8));
-        pages.invalidate(file);
-        assert!(!pages.opened(file, 8), "the pages were invalidated");
+        let (mut pages, inode) = (PageVersions::new(9), file(1));
+        assert!(!pages.opened(inode, 5), "first open");
+        assert!(pages.opened(inode, 5));
+        pages.changed(inode, 6);
+        assert!(pages.opened(inode, 6), "it was changed here");
+        pages.changed(inode, 8);
+        assert!(!pages.opened(inode, 8), "another client created version 7");
+        assert!(pages.opened(inode, 8));
+        pages.invalidate(inode);
+        assert!(!pages.opened(inode, 8), "the pages were invalidated");
     }
 
     #[test]
     fn pages_of_an_older_version_are_dropped() {
         let mut pages = PageVersions::new(9);
-        pages.opened(inode(1), 5);
-        assert!(!pages.opened(inode(1), 6));
+        pages.opened(file(1), 5);
+        assert!(!pages.opened(file(1), 6));
     }
 
     #[test]
     fn a_read_in_flight_makes_the_cached_version_unknown() {
-        let (mut pages, file) = (PageVersions::new(9), inode(1));
-        pages.opened(file, 5);
-        pages.read_begins(file);
-        assert!(pages.opened(file, 5), "the read returns this version or a later one");
-        assert!(!pages.opened(file, 6));
-        pages.read_ends(file);
-        assert!(!pages.opened(file, 6), "the read may have cached old data");
-        assert!(pages.opened(file, 6));
+        let (mut pages, inode) = (PageVersions::new(9), file(1));
+        pages.opened(inode, 5);
+        pages.read_begins(inode);
+        assert!(pages.opened(inode, 5), "the read returns this version or a later one");
+        assert!(!pages.opened(inode, 6));
+        pages.read_ends(inode);
+        assert!(!pages.opened(inode, 6), "the read may have cached old data");
+        assert!(pages.opened(inode, 6));
     }
 
     #[test]
     fn the_number_of_tracked_files_is_bounded() {
         let mut pages = PageVersions::new(2);
-        (1..9).for_each(|raw| assert!(!pages.opened(inode(raw), 1)));
-        assert!(pages.opened(inode(8), 1));
+        (1..9).for_each(|raw| assert!(!pages.opened(file(raw), 1)));
+        assert!(pages.opened(file(8), 1));
         assert_eq!(pages.files.len(), 2);
     }
 }
