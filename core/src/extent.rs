@@ -276,14 +276,12 @@ mod tests {
     fn clipping_adjusts_the_slice_offset() {
         let whole = extent(100, 50);
         assert_eq!(whole.clipped(0, 1_000), Some(whole));
-        assert_eq!(
-            whole.clipped(120, 130),
-            Some(FileExtent { offset: 120, length: 10, slice_offset: 30, ..whole })
-        );
-        assert_eq!(
-            whole.clipped(140, 1_000),
-            Some(FileExtent { offset: 140, length: 10, slice_offset: 50, ..whole })
-        );
+        for (from, to, length, slice_offset) in [(120, 130, 10, 30), (140, 1_000, 10, 50)] {
+            assert_eq!(
+                whole.clipped(from, to),
+                Some(FileExtent { offset: from, length, slice_offset, ..whole })
+            );
+        }
         assert_eq!(whole.clipped(0, 101), Some(FileExtent { length: 1, ..whole }));
         assert_eq!((whole.clipped(150, 160), whole.clipped(0, 100)), (None, None));
     }

@@ -116,27 +116,21 @@ impl Permissions {
 mod tests {
     use super::*;
 
+    fn of(kind: FileKind, mode: u16) -> Permissions {
+        Permissions { kind, mode, uid: 7, gid: 8, flags: InodeFlags::NONE, acls: AclSummary::NONE }
+    }
+
     #[test]
     fn the_first_matching_permission_class_decides() {
-        let permissions = Permissions {
-            kind: FileKind::Regular,
-            mode: 0o046,
-            uid: 7,
-            gid: 8,
-            flags: InodeFlags::NONE,
-            acls: AclSummary::NONE,
-        };
+        let permissions = of(FileKind::Regular, 0o046);
         let caller = |uid, gid, groups: &[u32]| Caller { uid, gid, groups: groups.to_vec() };
         let denied = Err(Refusal::AccessDenied);
+        let both = Access::READ.and(Access::WRITE);
         assert_eq!(permissions.may(&caller(7, 8, &[]), Access::READ, None), denied, "the owner");
         assert_eq!(permissions.may(&caller(9, 1, &[8]), Access::READ, None), Ok(()), "the group");
         assert_eq!(permissions.may(&caller(9, 1, &[8]), Access::WRITE, None), denied);
-        assert_eq!(
-            permissions.may(&caller(9, 1, &[]), Access::READ.and(Access::WRITE), None),
-            Ok(()),
-            "others"
-        );
-        assert_eq!(permissions.may(&Caller::ROOT, Access::READ.and(Access::WRITE), None), Ok(()));
+        assert_eq!(permissions.may(&caller(9, 1, &[]), both, None), Ok(()), "others");
+        assert_eq!(permissions.may(&Caller::ROOT, both, None), Ok(()));
         assert_eq!(permissions.may(&Caller::ROOT, Access::EXECUTE, None), denied, "no execute bit");
         let directory = Permissions { kind: FileKind::Directory, ..permissions };
         assert_eq!(directory.may(&Caller::ROOT, Access::EXECUTE, None), Ok(()));
@@ -144,14 +138,7 @@ mod tests {
 
     #[test]
     fn hidden_xattrs_are_reported_as_missing() {
-        let permissions = Permissions {
-            kind: FileKind::Symlink,
-            mode: 0o777,
-            uid: 7,
-            gid: 8,
-            flags: InodeFlags::NONE,
-            acls: AclSummary::NONE,
-        };
+        let permissions = of(FileKind::Symlink, 0o777);
         let (owner, missing) = (Caller { uid: 7, ..Caller::default() }, Err(Refusal::NoAttribute));
         let name = |name: &'static str| XattrName::new(name).unwrap();
         assert_eq!(permissions.may_get_xattr(&owner, &name("trusted.a"), None), missing);
