@@ -1,7 +1,7 @@
 //! Decides when a voter of a strong volume may resync. No election can use its copy meanwhile. Pure.
 
 use crate::election::voters;
-use crate::members::{Observations, takes_part};
+use crate::members::Observations;
 use mooseng_volume::{MemberStatus, Mode};
 
 /// Whether the safe changes of this member survive the loss of any minority without its copy.
@@ -16,7 +16,7 @@ pub(crate) fn is_dispensable(own: &MemberStatus, home: &MemberStatus, heard: &Ob
     let ahead = heard.iter().filter(|(region, seen)| {
         **region != home.region
             && voters.get(&seen.progress.member) == Some(*region)
-            && takes_part(&seen.progress)
+            && seen.progress.phase.takes_part()
             && !seen.progress.lacks_data
             && (seen.progress.position, **region) > rank
     });

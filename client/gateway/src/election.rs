@@ -1,6 +1,6 @@
 //! The timing of a strong volume's elections. Pure. The rules that make them safe are in each member's log.
 
-use crate::members::{Observations, acts_as_home, takes_part};
+use crate::members::{Observations, acts_as_home};
 use mooseng_core::id::RegionId;
 use mooseng_core::time::Instant;
 use mooseng_volume::{Epoch, MemberId, MemberStatus, Phase, Position};
@@ -88,7 +88,7 @@ pub(crate) fn is_confirmed_home(home: &MemberStatus, others: &[MemberStatus]) ->
     let count = voters(home).len();
     let confirming = || others.iter().filter(|other| other.progress.promised <= home.progress.promised);
     // A voter that takes no part may be restored, too. It counts only if no voter is left that could know more.
-    let remembering = 1 + confirming().filter(|other| takes_part(&other.progress)).count();
+    let remembering = 1 + confirming().filter(|other| other.progress.phase.takes_part()).count();
     2 * remembering > count || confirming().count() + 2 == count
 }
 

@@ -52,11 +52,6 @@ impl Observation {
     }
 }
 
-/// Whether the member merges and acknowledges changes.
-pub(crate) fn takes_part(progress: &Progress) -> bool {
-    matches!(progress.phase, Phase::Active | Phase::Leaving)
-}
-
 /// Whether the member has a change of the epoch that it has promised. All its changes are then those of that home.
 pub(crate) fn is_established(progress: &Progress) -> bool {
     progress.position.epoch == progress.promised

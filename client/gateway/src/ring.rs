@@ -1,6 +1,6 @@
 //! Decides from which regions a member pulls, and which acknowledgements it logs. Pure.
 
-use crate::members::{Observations, acts_as_home, is_cache, is_established, other_regions, takes_part};
+use crate::members::{Observations, acts_as_home, is_cache, is_established, other_regions};
 use mooseng_core::id::RegionId;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
@@ -35,7 +35,7 @@ impl Ring {
     ) -> BTreeSet<RegionId> {
         self.failed_until.retain(|_, until| now < *until);
         self.bypass_until.retain(|_, until| now < *until);
-        let live = heard.iter().filter(|(_, seen)| seen.is_live(now) && takes_part(&seen.progress));
+        let live = heard.iter().filter(|(_, seen)| seen.is_live(now) && seen.progress.phase.takes_part());
         let mut live: BTreeMap<RegionId, &Progress> =
             live.map(|(region, seen)| (*region, &*seen.progress)).collect();
         live.retain(|region, _| !self.failed_until.contains_key(region));
@@ -130,7 +130,7 @@ impl Acknowledgements {
             let are_both_full =
                 own.lacks_data && is_stuck && !is_cache(status, status.region) && !is_cache(status, *region);
             let counts = !peer.lacks_data || are_both_full;
-            if is_member && takes_part(peer) && counts && is_of_epoch && !has_forked(own, peer) {
+            if is_member && peer.phase.takes_part() && counts && is_of_epoch && !has_forked(own, peer) {
                 offered.push((peer.member, peer.vector.clone()));
                 offered.extend(peer.acknowledged.clone());
             }

@@ -3,7 +3,7 @@
 //! Removed data and history are freed once their changes are stable, and for that a member must merge all earlier and
 //! concurrent ones. If those need space, it would wait for ever. So it goes on, but only if that brings the space back.
 
-use crate::members::{Observations, other_regions, takes_part};
+use crate::members::{Observations, other_regions};
 use mooseng_volume::{ChangeId, MemberId, MemberStatus, Mode, Overdraft, Vector};
 
 /// A small write can make a chunk server allocate a segment, and other writers use the disks, too.
@@ -74,9 +74,9 @@ pub(crate) fn has_shrunk(own: &MemberStatus, source: &MemberStatus) -> bool {
 /// Whether a refusal of all members means that none has the deferred bytes: each has the same versions, or never will.
 pub(crate) fn is_refusal_final(own: &MemberStatus, heard: &Observations) -> bool {
     other_regions(own).iter().all(|region| {
-        heard
-            .get(region)
-            .is_some_and(|seen| !takes_part(&seen.progress) || seen.progress.vector == own.progress.vector)
+        heard.get(region).is_some_and(|seen| {
+            !seen.progress.phase.takes_part() || seen.progress.vector == own.progress.vector
+        })
     })
 }
 

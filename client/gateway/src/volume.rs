@@ -19,7 +19,7 @@ use crate::election::Election;
 use crate::failure::Failure;
 use crate::gateway::Gateway;
 use crate::link::Lane;
-use crate::members::{Observation, Observations, admits, may_use, takes_part};
+use crate::members::{Observation, Observations, admits, may_use};
 use crate::setbacks::Setbacks;
 use crate::stalls::Stalls;
 use crate::supervisor::REPORT_INTERVAL;
@@ -147,7 +147,7 @@ async fn drive(volume: &Volume) {
 
 /// Runs the tasks of a member that takes part. A resync ends them, with all that they remember.
 async fn exchange(volume: &Volume) {
-    let is_active = || volume.work().is_some_and(|work| takes_part(&work.status.progress));
+    let is_active = || volume.work().is_some_and(|work| work.status.progress.phase.takes_part());
     loop {
         volume.changed.until(is_active).await;
         let tasks = [
@@ -363,7 +363,7 @@ impl Volume {
 
     /// Why the merges of an active member keep failing.
     pub(crate) fn merge_failure(&self) -> Option<String> {
-        let work = self.work().filter(|work| takes_part(&work.status.progress))?;
+        let work = self.work().filter(|work| work.status.progress.phase.takes_part())?;
         self.state().stalls.reason(self.now(), &work.status.progress.vector)
     }
 

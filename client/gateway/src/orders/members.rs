@@ -4,7 +4,7 @@ use super::Running;
 use crate::election::{is_working_home, next_epoch, voters};
 use crate::failure::Failure;
 use crate::link::{CONNECT_MAX, Lane, SILENCE_MAX};
-use crate::members::{find_strangers, member_in, other_regions, takes_part};
+use crate::members::{find_strangers, member_in, other_regions};
 use crate::ring::{can_relay, has_forked, has_known};
 use crate::volume::Volume;
 use futures::future::{join_all, try_join_all};
@@ -253,7 +253,7 @@ async fn leave(
     let mut members = Vec::new();
     let mut regions = other_regions(own);
     // A member knows the others only from its first image.
-    if regions.is_empty() && !takes_part(&own.progress) {
+    if regions.is_empty() && !own.progress.phase.takes_part() {
         regions.extend(own.settings.invited.iter().filter(|region| **region != own.region));
     }
     for region in regions {
@@ -270,7 +270,7 @@ async fn leave(
     if members.is_empty() {
         return Ok(());
     }
-    if takes_part(&own.progress) {
+    if own.progress.phase.takes_part() {
         refuse_last_copy(own, own.region)?;
     }
     if own.progress.phase == Phase::Active {
@@ -282,7 +282,7 @@ async fn leave(
         volume.set_phase(Phase::Leaving).await?;
         return Err(waits(volume, own.region, "still accepts writes"));
     }
-    if !is_forced && takes_part(&own.progress) {
+    if !is_forced && own.progress.phase.takes_part() {
         require_stable(volume, own, &members)?;
     } else if !is_forced
         && !members
@@ -315,7 +315,7 @@ pub(super) async fn stay(volume: &Volume) -> Result<(), Failure> {
     regions.retain(|region| volume.gateway.view().peer(*region).is_some());
     for region in regions {
         is_removed |= match volume.status_of(region).await {
-            Ok(peer) => takes_part(&peer.progress) && !peer.members.contains_key(&own.progress.member),
+            Ok(peer) => peer.progress.phase.takes_part() && !peer.members.contains_key(&own.progress.member),
             Err(Failure::Volume(VolumeError::Uninvited)) => true,
             Err(Failure::Volume(VolumeError::Unknown)) => false,
             Err(failure) => return Err(waits(volume, region, failure)),
@@ -338,7 +338,7 @@ pub(super) async fn promote(
     if own.limits.cache_bytes_max.is_some() {
         return Err(Failure::refused("this region has only a cache of the volume; promote a full member"));
     }
-    if is_forced && !takes_part(&own.progress) {
+    if is_forced && !own.progress.phase.takes_part() {
         if own.progress.phase.is_resync() {
             require_no_source(volume, &own).await?;
         }
@@ -436,8 +436,9 @@ async fn force(volume: &Volume, own: &MemberStatus) -> Result<(), Failure> {
             volume.request_control(own, Control::HandOver { successor: own.region }).await?;
             return Err(waits(volume, own.region, "has not taken over yet"));
         }
-        let full =
-            peers.iter().filter(|peer| takes_part(&peer.progress) && peer.limits.cache_bytes_max.is_none());
+        let full = peers
+            .iter()
+            .filter(|peer| peer.progress.phase.takes_part() && peer.limits.cache_bytes_max.is_none());
         if let Some(peer) = full
             .max_by_key(|peer| peer.progress.position)
             .filter(|peer| peer.progress.position > own.progress.position)

@@ -2,7 +2,7 @@
 
 use super::Volume;
 use crate::failure::Failure;
-use crate::members::{other_regions, takes_part};
+use crate::members::other_regions;
 use crate::shortage::{Relief, has_shrunk, reported_free_bytes};
 use mooseng_core::env::sleep;
 use mooseng_core::plant;
@@ -36,7 +36,7 @@ async fn relieve(volume: &Volume) -> Result<Vector, Failure> {
     let mut relief = Relief::default();
     for region in other_regions(&own) {
         let peer = volume.status_of(region).await?;
-        if !takes_part(&peer.progress) || peer.progress.promised != own.progress.promised {
+        if !peer.progress.phase.takes_part() || peer.progress.promised != own.progress.promised {
             return Ok(Vector::default());
         }
         relief.add_peer(&own, &peer);

@@ -4,7 +4,7 @@ use super::Volume;
 use super::data::{READ_BYTES_MAX, whole};
 use crate::failure::Failure;
 use crate::manager::ROLLED_BACK;
-use crate::members::{is_cache, is_established, takes_part};
+use crate::members::{is_cache, is_established};
 use crate::ring::has_forked;
 use crate::tasks::Signal;
 use bytes::Bytes;
@@ -99,7 +99,7 @@ pub(crate) async fn answer(
     // After a drop, no further work would end a wait.
     let work = volume.work().ok_or(VolumeError::Busy)?;
     let own = &work.status.progress;
-    if !takes_part(own) || (work.status.mode != Mode::Convergent && !is_established(own)) {
+    if !own.phase.takes_part() || (work.status.mode != Mode::Convergent && !is_established(own)) {
         return Err(VolumeError::Busy.into());
     }
     // A query would wake a quiet group.
