@@ -115,7 +115,7 @@ impl MetaServer {
             bytes_dead: state.data.usage().dead,
         });
         let disk_free = self.disk.total_and_free().map_or(0, |(_, free)| free);
-        let inodes = self.known_groups.reports().inodes().saturating_add(state.inodes_count() as u64);
+        let inodes = self.known_groups.reports.lock().inodes().saturating_add(state.inodes_count() as u64);
         let inodes_free = view.space_level.inodes(disk_free);
         let reclaimable_bytes = self.with_registry(|registry| {
             if request.lacks_space {

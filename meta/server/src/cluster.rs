@@ -135,7 +135,7 @@ impl Cluster for Service {
             replaced: self.server.replicas.are_replaced(),
             condition,
             cluster_groups,
-            memory: Some(self.server.known_groups.memory().own()),
+            memory: Some(self.server.known_groups.memory.lock().own()),
         })
     }
 

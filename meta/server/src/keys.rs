@@ -73,11 +73,11 @@ impl Question for CountKeyUse {
 
 impl Leaders {
     pub(crate) fn keyring(&self) -> Arc<Keyring> {
-        self.known_groups.keys().keyring(self.env.authority())
+        self.known_groups.keys.lock().keyring(self.env.authority())
     }
 
     pub(crate) fn master_keys(&self) -> Vec<MasterKey> {
-        self.known_groups.keys().master_keys()
+        self.known_groups.keys.lock().master_keys()
     }
 }
 

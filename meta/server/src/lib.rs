@@ -246,8 +246,8 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
         config,
     };
     let server = Arc::new(MetaServer::new(Arc::new(leaders), admission.clone()).await);
-    server.known_groups.keys().set_master_keys(server.config.master_keys.clone());
-    server.known_groups.memory().set_budget(server.config.memory_budget.unwrap_or(0));
+    server.known_groups.keys.lock().set_master_keys(server.config.master_keys.clone());
+    server.known_groups.memory.lock().set_budget(server.config.memory_budget.unwrap_or(0));
     env.spawn("services", rpc::serve(env.clone(), listener, services(&server), rpc_config, admission));
     env.spawn("maintenance", maintenance::run(server.clone(), GroupId::ROOT));
     env.spawn("links checked", replicas::links::check_all(server.clone()));

@@ -50,7 +50,7 @@ impl MetaServer {
 
     /// Retained entries take only the memory that the states leave free, so they never cause a refusal.
     fn tidy_retention(&self, now: Instant) {
-        let memory = self.known_groups.memory().own();
+        let memory = self.known_groups.memory.lock().own();
         let free_memory = (memory.budget > 0).then(|| memory.budget.saturating_sub(memory.used));
         let is_revoked = |reader: &Principal| self.admission.revoked.has_principal(reader);
         self.retention.lock().tidy(now, free_memory, is_revoked);

@@ -35,7 +35,7 @@ pub(super) async fn resume_moves(moves: SlotMovesService) {
     loop {
         sleep(&moves.env, RESUME_PAUSE).await;
         let departing =
-            plant!("interrupted-move-never-ends", moves.known_groups.slots().departing(), Vec::new());
+            plant!("interrupted-move-never-ends", moves.known_groups.slots.lock().departing(), Vec::new());
         for group in departing {
             let resuming = moves.clone();
             moves.env.spawn("move resumed", async move {
@@ -83,7 +83,7 @@ impl SlotMovesService {
         let target = GroupId(order.target);
         let end = self.now() + ORDER_TIME_MAX;
         let is_wanted =
-            || self.known_groups.removal(source).is_some() || self.known_groups.slots().is_balancing;
+            || self.known_groups.removal(source).is_some() || self.known_groups.slots.lock().is_balancing;
         let mut moved = 0;
         while !chosen.is_empty() && self.now() < end && is_wanted() && self.groups().contains(&target) {
             let wanted = chosen.clone();
@@ -107,7 +107,7 @@ impl SlotMovesService {
             request.slots.iter().take(SLOTS_WITH_VOLUMES.into()).map(|slot| convert::slot("slots", *slot));
         let wanted = wanted.collect::<Result<Vec<Slot>, _>>()?;
         if self.known_groups.is_removed(source) {
-            let known = self.known_groups.slots();
+            let known = self.known_groups.slots.lock();
             let elsewhere = wanted.iter().map(|slot| put_line(*slot, known.table.line(*slot))).collect();
             return Ok(MoveSlotsReply { elsewhere, ..MoveSlotsReply::default() });
         }

@@ -77,7 +77,7 @@ impl FileStateMachine {
         // Large attributes end before names do, but only once the trash has given way.
         if leads
             && let CommandKind::Mutate { op: op @ Op::SetXattr { .. }, .. } = &*kind
-            && self.known_groups.memory().is_short_without_trash(self.group.now())
+            && self.known_groups.memory.lock().is_short_without_trash(self.group.now())
             && self.group.state.namespace.sets_large_xattr(op)
         {
             return Admission::Reply(Err(NO_MEMORY));
@@ -226,7 +226,7 @@ impl FileStateMachine {
 
     pub(crate) fn memory_level_after_freeing(&self, bytes: u64) -> MemoryLevel {
         let servers = self.group.replica().members().iter().map(|(_, member)| member.server);
-        self.known_groups.memory().level_after_freeing(bytes, servers, self.group.now())
+        self.known_groups.memory.lock().level_after_freeing(bytes, servers, self.group.now())
     }
 
     /// The refusal of a change that would use the disk space that the group reserves.

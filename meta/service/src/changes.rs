@@ -280,10 +280,10 @@ impl FileStateMachine {
         let state = &self.group.state;
         match (command, reply) {
             (GroupCommand::Slots(SlotCommand::Learn(lines)), _) => {
-                self.known_groups.slots().observe_lines(state, lines.keys().copied())
+                self.known_groups.slots.lock().observe_lines(state, lines.keys().copied())
             }
             (_, Reply::SlotsMoved(departure)) => {
-                self.known_groups.slots().observe_lines(state, departure.epochs.keys().copied())
+                self.known_groups.slots.lock().observe_lines(state, departure.epochs.keys().copied())
             }
             (GroupCommand::Layout(_) | GroupCommand::Slots(_) | GroupCommand::RegisterSession { .. }, _) => {}
             _ => return,

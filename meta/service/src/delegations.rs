@@ -176,7 +176,7 @@ impl FileStateMachine {
                 outdated.push(directory);
             }
         }
-        let restrictions = self.known_groups.restrictions().current(now, usize::MAX);
+        let restrictions = self.known_groups.restrictions.lock().current(now, usize::MAX);
         let awaited = state.delegations_against_quotas(&restrictions);
         outdated.into_iter().for_each(|directory| self.recall_directory(directory, Cause::Upkeep));
         awaited.into_iter().for_each(|directory| self.recall_directory(directory, Cause::Rival));

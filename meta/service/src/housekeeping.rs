@@ -85,7 +85,7 @@ impl FileStateMachine {
             || state.data.has_returns()
             || state.namespace.orphans_from(None).next().is_some_and(|orphan| orphan.volume().is_none())
             || self.volumes.has_timed_work(state)
-            || !self.known_groups.slots().news_for(state, 1).is_empty()
+            || !self.known_groups.slots.lock().news_for(state, 1).is_empty()
     }
 
     /// Compaction workers open no files. They poll only some groups, so a wait for their reports would keep orphans for long.
@@ -105,11 +105,11 @@ impl FileStateMachine {
     pub(super) fn report_awaited_sessions(&self) {
         if self.group.state.layout.is_closed() {
             // Clients no longer answer a closed group, and have no open file in it.
-            return self.known_groups.reports().set_awaited(self.group.state.layout.group(), Vec::new());
+            return self.known_groups.reports.lock().set_awaited(self.group.state.layout.group(), Vec::new());
         }
         if self.group.state.layout.group() != GroupId::ROOT {
             let sessions = self.opens.unattached().take(COMMAND_IDS_MAX).map(|session| session.0);
-            self.known_groups.reports().set_awaited(self.group.state.layout.group(), sessions.collect());
+            self.known_groups.reports.lock().set_awaited(self.group.state.layout.group(), sessions.collect());
         }
     }
 
@@ -134,10 +134,10 @@ impl FileStateMachine {
 
     /// The root group's own list, and those that other groups have just reported.
     fn awaited_lists(&self) -> Vec<AwaitedList> {
-        let round = self.known_groups.slots().moves.wrapping_add(self.opens.term());
+        let round = self.known_groups.slots.lock().moves.wrapping_add(self.opens.term());
         let mut lists =
             vec![AwaitedList { group: GroupId::ROOT, round, sessions: self.opens.unattached().collect() }];
-        let mut reports = self.known_groups.reports();
+        let mut reports = self.known_groups.reports.lock();
         for group in reports.take_fresh() {
             let round = round.wrapping_add(reports.survey(group).map_or(0, |survey| survey.term));
             let sessions = reports.awaited(group).into_iter().map(SessionId).collect();
@@ -149,7 +149,8 @@ impl FileStateMachine {
     /// Logs the moves between other groups that this server knows of.
     pub(super) fn learn_owners(&mut self) {
         // A line is no longer than two ids.
-        let lines = self.known_groups.slots().news_for(&self.group.state, self.ids_per_command().div_ceil(2));
+        let lines =
+            self.known_groups.slots.lock().news_for(&self.group.state, self.ids_per_command().div_ceil(2));
         if lines.is_empty() {
             return;
         }

@@ -60,7 +60,7 @@ impl FileStateMachine {
     /// Seals a command. It must enter the log before any that is sealed later, so that key versions never go back.
     pub(crate) fn seal(&self, kind: &mut CommandKind) -> Result<(), Denied> {
         if let CommandKind::Keys(KeyCommand::Require { changes }) = kind
-            && self.known_groups.keys().keys.changes() < *changes
+            && self.known_groups.keys.lock().keys.changes() < *changes
         {
             return Err(denial(KeyError::Lagging));
         }
@@ -68,7 +68,7 @@ impl FileStateMachine {
             return Ok(());
         }
         let tool = self.group.env.authority();
-        let keyring = self.known_groups.keys().keyring(tool);
+        let keyring = self.known_groups.keys.lock().keyring(tool);
         // An entry that is not applied yet may require newer keys.
         if keyring.keys.changes() > 0 && !self.group.is_ready_leader() {
             return Err(denial(KeyError::Lagging));
@@ -78,6 +78,6 @@ impl FileStateMachine {
 
     /// Could [`Self::seal`] have changed this logged command? Then only its client can send it again.
     pub(crate) fn may_be_sealed(&self, kind: &mut CommandKind) -> bool {
-        kind.has_data() && self.known_groups.keys().keys.changes() > 0
+        kind.has_data() && self.known_groups.keys.lock().keys.changes() > 0
     }
 }

@@ -324,7 +324,7 @@ impl StateMachine for FileStateMachine {
         }
         self.starvation.expire(self.group.now());
         self.inline_use.age(self.group.now());
-        self.known_groups.memory().tick(self.group.now());
+        self.known_groups.memory.lock().tick(self.group.now());
         self.known_groups.observe_size(&self.group.state);
         // Followers report too: the placement of directories reads the sizes of all groups on its own server.
         if self.group.ticks().is_multiple_of(self.group.config().housekeeping_ticks) {
@@ -399,7 +399,7 @@ impl StateMachine for FileStateMachine {
         let mut roster = self.group.state.roster()?;
         for (server, entry) in roster.servers.iter_mut().filter(|(_, entry)| entry.is_leaving) {
             entry.is_needed =
-                self.known_groups.reports().may_host(*server, self.group.state.layout.groups().skip(1));
+                self.known_groups.reports.lock().may_host(*server, self.group.state.layout.groups().skip(1));
         }
         Some(roster)
     }

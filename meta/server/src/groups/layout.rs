@@ -45,7 +45,7 @@ fn steps_max(root: &State) -> usize {
 impl Leaders {
     /// The groups that are ready to take slots, in order.
     pub(crate) fn groups(&self) -> Vec<GroupId> {
-        self.known_groups.ready().iter().copied().collect()
+        self.known_groups.ready.lock().iter().copied().collect()
     }
 
     /// Runs some work for a group, but only until that is removed.

@@ -75,7 +75,7 @@ impl Leaders {
 
     /// The group that has the slot, as far as this server knows.
     pub(crate) fn owner_of(&self, slot: Slot) -> GroupId {
-        self.known_groups.slots().table.owner(slot)
+        self.known_groups.slots.lock().table.owner(slot)
     }
 
     pub(crate) fn put<Q: Question>(&self, question: &Q, group: GroupId) -> LeaderQuestion {

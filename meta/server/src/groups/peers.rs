@@ -48,7 +48,7 @@ pub(super) async fn send_heartbeats(server: Arc<MetaServer>) {
                 leads,
                 idle_at,
             };
-            let memory = Some(server.known_groups.memory().own());
+            let memory = Some(server.known_groups.memory.lock().own());
             let heartbeat = ServerHeartbeat {
                 memory,
                 revoked_count: server.admission.revoked.count(),
@@ -75,7 +75,7 @@ impl Leaders {
 
     /// The addresses of a group's replicas, if its leader has reported them.
     pub(crate) fn reported_servers(&self, group: GroupId) -> Option<Vec<Address>> {
-        let mut servers: BTreeSet<ServerId> = self.known_groups.reports().servers(group)?.collect();
+        let mut servers: BTreeSet<ServerId> = self.known_groups.reports.lock().servers(group)?.collect();
         servers.extend(self.leader_of(group));
         let addresses = self.addresses.lock();
         Some(servers.iter().filter_map(|server| addresses.get(server).cloned()).collect())
@@ -99,7 +99,7 @@ impl MetaServer {
         };
         let replicas = heartbeat.replicas.into_iter().take(GROUPS_MAX as usize).map(take).collect();
         let now = self.now();
-        self.known_groups.memory().set_peer(sender, heartbeat.memory.unwrap_or_default(), now);
+        self.known_groups.memory.lock().set_peer(sender, heartbeat.memory.unwrap_or_default(), now);
         let woken = self.presence.lock().receive(sender, replicas, now);
         self.wake(woken);
         if plant!(
@@ -126,7 +126,7 @@ impl MetaServer {
     /// `root` is the state of this server's replica of the root group.
     pub(super) fn send_reports(&self, led: &[Leader<'_>], root: Option<State>) {
         let restrictions = self.quotas.restrictions_of(led.iter().map(|group| &group.state).chain(&root));
-        let news = root.map(|root| self.known_groups.slots().news_for(&root, MOVES_MAX));
+        let news = root.map(|root| self.known_groups.slots.lock().news_for(&root, MOVES_MAX));
         let mut moves = Vec::from_iter(news.into_iter().flatten().map(|(slot, line)| put_line(slot, line)));
         // Moves and restrictions are sent even if no group is due.
         let has_news = !moves.is_empty() || restrictions != Restrictions::default();
@@ -142,7 +142,7 @@ impl MetaServer {
                 trash_owner_bytes: GroupTrash::of(state, self.wall()).owner_bytes,
                 is_deleting: is_deleting(state),
                 has_backlog: self.tables(group).with_progress(|progress| now < progress.backlog_until),
-                awaited_sessions: self.known_groups.reports().awaited(group),
+                awaited_sessions: self.known_groups.reports.lock().awaited(group),
             });
             let reports = GroupReports {
                 generation: self.known_groups.generation(),
@@ -179,11 +179,11 @@ impl MetaServer {
             let is_valid = owner.group <= self.known_groups.last() && owner.epoch <= Ownership::EPOCH_MAX;
             convert::slot("slot", line.slot).ok().zip(is_valid.then_some(owner))
         });
-        self.known_groups.slots().learn(lines);
+        self.known_groups.slots.lock().learn(lines);
         let restrictions = Restrictions {
             scarce: restricted(reports.scarce_quotas),
             moving: restricted(reports.moving_directories),
         };
-        self.known_groups.restrictions().add(restrictions, self.now());
+        self.known_groups.restrictions.lock().add(restrictions, self.now());
     }
 }

@@ -185,7 +185,7 @@ impl HostsService {
         self.env.spawn("save master key", async move {
             let result = file.save(new, forget).await;
             if result.is_ok() {
-                hosts.known_groups.keys().set_master_keys(kept);
+                hosts.known_groups.keys.lock().set_master_keys(kept);
             }
             drop((sender.send(result), saving));
         });

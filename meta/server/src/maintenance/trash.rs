@@ -139,7 +139,11 @@ impl MaintenanceRound<'_> {
         let servers = view.answer.members.iter().map(|(_, member)| member.server);
         self.server.known_groups.observe_size(&self.state);
         lacks_extents
-            || self.server.known_groups.memory().must_purge(self.state.layout.group(), servers, self.now())
+            || self.server.known_groups.memory.lock().must_purge(
+                self.state.layout.group(),
+                servers,
+                self.now(),
+            )
     }
 }
 

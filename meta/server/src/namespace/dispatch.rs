@@ -15,7 +15,7 @@ impl Leaders {
         let closed = self.known_groups.closed();
         let groups = self.known_groups.all().into_iter();
         let servers = groups.map(|group| (group, self.config.members.get())).collect();
-        let known = self.known_groups.slots();
+        let known = self.known_groups.slots.lock();
         Arc::new(SlotMap {
             version: known.moves.saturating_add(1),
             slots: known.table.clone(),
@@ -26,7 +26,7 @@ impl Leaders {
 
     /// The slot map for a client that has `version`, if it needs one.
     pub(super) fn slot_map_since(&self, version: u64) -> Option<wire::SlotMap> {
-        if version > self.known_groups.slots().moves {
+        if version > self.known_groups.slots.lock().moves {
             return None;
         }
         self.slot_map().newer_than(version)

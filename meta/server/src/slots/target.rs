@@ -34,7 +34,7 @@ impl SlotMovesService {
             }
             Ok(command @ SlotCommand::Stage { .. }) => {
                 let servers = view.answer.members.iter().map(|(_, member)| member.server);
-                let memory = self.known_groups.memory().level_after_freeing(0, servers, self.now());
+                let memory = self.known_groups.memory.lock().level_after_freeing(0, servers, self.now());
                 // Commits go on until the slots arrive, so this leaves them a margin.
                 let extents_max = self.config.files.extent_bytes_max / EXTENT_BYTES / 4 * 3;
                 let inline = state.data.inline_memory().saturating_add(request.inline_bytes);

@@ -57,7 +57,7 @@ impl FileStateMachine {
         let entry_bytes = self.group.config().group.entry_bytes_max();
         let ids_max = entry_bytes / ENTRY_BYTES_PER_ID;
         let may_grow = !self.group.is_short_of_space() && self.memory_level() < MemoryLevel::NearlyFull;
-        let restrictions = self.known_groups.restrictions().current(self.group.now(), ids_max);
+        let restrictions = self.known_groups.restrictions.lock().current(self.group.now(), ids_max);
         let listed = batch.used.iter().chain(&batch.wanted).copied();
         let open = listed
             .filter(|directory| self.delegations.table.may_grant(session, *directory, self.group.now()));
@@ -137,7 +137,7 @@ impl FileStateMachine {
         // No level of memory refuses a change that a budget pays for, so the budgets must leave the reserve alone.
         let servers = self.group.replica().members().iter().map(|(_, member)| member.server);
         let metadata_bytes =
-            self.known_groups.memory().bytes_left(servers, self.group.now()).min(METADATA_BYTES_MAX);
+            self.known_groups.memory.lock().bytes_left(servers, self.group.now()).min(METADATA_BYTES_MAX);
         share(Budget { metadata_bytes, inline_bytes }, promised, own)
     }
 

@@ -9,7 +9,7 @@ use futures::channel::oneshot;
 use futures::task::AtomicWaker;
 use mooseng_core::class::Classes;
 use mooseng_core::id::{GroupId, SessionId};
-use mooseng_core::sync::{Mutex, MutexGuard};
+use mooseng_core::sync::Mutex;
 use mooseng_meta_state::quota::Shortage;
 use mooseng_meta_state::snapshots::Catalog;
 use mooseng_meta_state::{Removal, State};
@@ -26,18 +26,19 @@ const SHORTAGES_MAX: usize = 64;
 pub struct KnownGroups {
     /// The number of the last group, or 0 until one is known.
     last: AtomicU64,
-    ready: Mutex<BTreeSet<GroupId>>,
-    removals: Mutex<BTreeMap<GroupId, Removal>>,
+    /// The groups that may take slots.
+    pub ready: Mutex<BTreeSet<GroupId>>,
+    pub removals: Mutex<BTreeMap<GroupId, Removal>>,
     /// The tasks that end with a group. They wake when their sender is dropped.
     removal_waiters: Mutex<Vec<(GroupId, oneshot::Sender<()>)>>,
     catalog: Mutex<Catalog>,
-    keys: Mutex<KnownKeys>,
+    pub keys: Mutex<KnownKeys>,
     /// The definitions of classes, and their hash.
     classes: Mutex<(Arc<Classes>, u128)>,
-    memory: Mutex<KnownMemory>,
-    slots: Mutex<KnownSlots>,
-    reports: Mutex<KnownReports>,
-    restrictions: Mutex<KnownRestrictions>,
+    pub memory: Mutex<KnownMemory>,
+    pub slots: Mutex<KnownSlots>,
+    pub reports: Mutex<KnownReports>,
+    pub restrictions: Mutex<KnownRestrictions>,
     /// Of each replica on this server.
     generations: Mutex<BTreeMap<GroupId, u64>>,
     /// The changes that need an allowance, until a task claims it.
@@ -49,17 +50,17 @@ pub struct KnownGroups {
 impl KnownGroups {
     pub(crate) fn observe(&self, state: &State) {
         if !state.layout.is_vacant() {
-            self.slots().observe(state);
+            self.slots.lock().observe(state);
             self.observe_size(state);
             if state.layout.group() == GroupId::ROOT {
                 *self.catalog.lock() = state.snapshots.catalog();
-                self.keys().observe(state);
+                self.keys.lock().observe(state);
                 self.observe_classes(state);
                 self.observe_removals(state);
                 let ready = Vec::from_iter(
                     state.layout.ready_groups().filter(|group| self.removal(*group).is_none()),
                 );
-                self.ready().extend(ready);
+                self.ready.lock().extend(ready);
             }
             self.raise(state.layout.last_group());
         }
@@ -67,7 +68,7 @@ impl KnownGroups {
 
     pub fn observe_size(&self, state: &State) {
         if !state.layout.is_vacant() {
-            self.memory().set_replica(state.layout.group(), state.memory(), state.trash_memory());
+            self.memory.lock().set_replica(state.layout.group(), state.memory(), state.trash_memory());
         }
     }
 
@@ -88,11 +89,11 @@ impl KnownGroups {
         for (group, removal) in
             root.layout.removals().filter(|(group, removal)| self.removal(*group) < Some(*removal))
         {
-            self.removals().insert(group, removal);
-            self.ready().remove(&group);
+            self.removals.lock().insert(group, removal);
+            self.ready.lock().remove(&group);
             if removal == Removal::Removed {
-                self.reports().forget(group);
-                self.slots().records.remove(&group);
+                self.reports.lock().forget(group);
+                self.slots.lock().records.remove(&group);
                 self.removal_waiters.lock().retain(|(awaited, _)| *awaited != group);
             }
         }
@@ -100,18 +101,14 @@ impl KnownGroups {
 
     /// Forgets a replica that has stopped.
     pub fn forget_replica(&self, group: GroupId) {
-        self.memory().set_replica(group, 0, 0);
+        self.memory.lock().set_replica(group, 0, 0);
         if self.is_removed(group) {
-            self.slots().records.remove(&group);
+            self.slots.lock().records.remove(&group);
         }
     }
 
-    pub fn removals(&self) -> MutexGuard<'_, BTreeMap<GroupId, Removal>> {
-        self.removals.lock()
-    }
-
     pub fn removal(&self, group: GroupId) -> Option<Removal> {
-        self.removals().get(&group).copied()
+        self.removals.lock().get(&group).copied()
     }
 
     pub fn is_removed(&self, group: GroupId) -> bool {
@@ -120,7 +117,8 @@ impl KnownGroups {
 
     /// The groups that will never own a slot again.
     pub fn closed(&self) -> BTreeSet<GroupId> {
-        self.removals()
+        self.removals
+            .lock()
             .iter()
             .filter(|(_, removal)| **removal != Removal::Leaving)
             .map(|(group, _)| *group)
@@ -146,14 +144,6 @@ impl KnownGroups {
         self.catalog.lock().clone()
     }
 
-    pub fn keys(&self) -> MutexGuard<'_, KnownKeys> {
-        self.keys.lock()
-    }
-
-    pub fn memory(&self) -> MutexGuard<'_, KnownMemory> {
-        self.memory.lock()
-    }
-
     /// The generation of this server's replicas, or 0 before any has a state.
     pub fn generation(&self) -> u64 {
         self.generations.lock().values().next().copied().unwrap_or(0)
@@ -164,8 +154,8 @@ impl KnownGroups {
         let mut generations = self.generations.lock();
         let before = generations.insert(state.layout.group(), state.backups.generation());
         // A new generation uses the numbers of removed groups again.
-        let keeps_old_removals =
-            before.is_some_and(|before| before != state.backups.generation()) && !self.removals().is_empty();
+        let keeps_old_removals = before.is_some_and(|before| before != state.backups.generation())
+            && !self.removals.lock().is_empty();
         keeps_old_removals || generations.values().any(|other| *other != state.backups.generation())
     }
 
@@ -175,14 +165,14 @@ impl KnownGroups {
         let is_known = report.survey.as_ref().is_some_and(|survey| {
             (2..=last).contains(&survey.group) && !self.is_removed(GroupId(survey.group))
         });
-        if let Some(group) = is_known.then(|| self.reports().insert(report)).flatten() {
-            self.slots().records.insert(group, records.min(u32::MAX.into()) as usize);
+        if let Some(group) = is_known.then(|| self.reports.lock().insert(report)).flatten() {
+            self.slots.lock().records.insert(group, records.min(u32::MAX.into()) as usize);
         }
     }
 
     /// The groups that wait for this session's list of open files. Its client may have no link to them.
     pub fn gaining_groups(&self, session: SessionId) -> Vec<u64> {
-        self.reports().awaiting(session).map(|group| group.0).collect()
+        self.reports.lock().awaiting(session).map(|group| group.0).collect()
     }
 
     pub(crate) fn add_shortage(&self, group: GroupId, shortage: Shortage) {
@@ -204,14 +194,6 @@ impl KnownGroups {
         .await
     }
 
-    pub fn reports(&self) -> MutexGuard<'_, KnownReports> {
-        self.reports.lock()
-    }
-
-    pub fn restrictions(&self) -> MutexGuard<'_, KnownRestrictions> {
-        self.restrictions.lock()
-    }
-
     /// Records that the groups up to `last` exist.
     pub fn raise(&self, last: GroupId) {
         if self.last.fetch_max(last.0, Ordering::SeqCst) < last.0 {
@@ -221,15 +203,6 @@ impl KnownGroups {
 
     pub fn last(&self) -> GroupId {
         GroupId(self.last.load(Ordering::SeqCst)).max(GroupId::ROOT)
-    }
-
-    /// The groups that may take slots.
-    pub fn ready(&self) -> MutexGuard<'_, BTreeSet<GroupId>> {
-        self.ready.lock()
-    }
-
-    pub fn slots(&self) -> MutexGuard<'_, KnownSlots> {
-        self.slots.lock()
     }
 
     /// Resolves once the group is known. Only one task may wait.

@@ -61,14 +61,14 @@ impl Leaders {
         if group == GroupId::ROOT {
             Some(self.weigh(root))
         } else {
-            self.known_groups.reports().weight(group)
+            self.known_groups.reports.lock().weight(group)
         }
     }
 }
 
 impl LayoutService {
     pub(super) fn memory_of(&self, server: ServerId) -> MetadataMemory {
-        let known = self.known_groups.memory();
+        let known = self.known_groups.memory.lock();
         if server == self.identity.server {
             return known.own();
         }
@@ -78,7 +78,7 @@ impl LayoutService {
     pub(super) fn weigh_cluster(&self, view: &GroupView, root: &State) -> WeighedCluster {
         let servers = self.candidates(view, root);
         let staying = || servers.values().filter(|server| !server.is_leaving);
-        let is_root_wide = self.known_groups.slots().is_root_wide;
+        let is_root_wide = self.known_groups.slots.lock().is_root_wide;
         let slots = root.layout.slot_table().counts();
         let weigh = |group: GroupId| {
             let is_root = group == GroupId::ROOT;

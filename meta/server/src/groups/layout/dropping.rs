@@ -45,7 +45,7 @@ pub(crate) async fn drop_unless_placed(server: &MetaServer, journal: &Journal, g
         }
         match server.delete_replica(journal, group).await {
             Ok(true) if !is_placed => {
-                server.known_groups.slots().forget(group);
+                server.known_groups.slots.lock().forget(group);
                 server.replicas.set(group, HostedReplica::Absent);
                 return true;
             }
@@ -89,7 +89,8 @@ impl MetaServer {
         let view = handle.view_despite_load().await.ok()?;
         let replica = view.answer.replica?;
         let is_own = |member: &SurveyedVoter| member.replica == replica.0;
-        let is_listed = self.known_groups.reports().survey(group).map(|survey| has_member(survey, is_own));
+        let is_listed =
+            self.known_groups.reports.lock().survey(group).map(|survey| has_member(survey, is_own));
         let is_in_use = is_listed.unwrap_or(is_led(&view)) && !self.known_groups.is_removed(group);
         if !is_in_use && plant!("replica-fenced-by-an-old-report", self.is_removed(group, is_own).await, true)
         {

@@ -60,7 +60,7 @@ fn host(server: &Arc<MetaServer>, journal: &Journal, group: GroupId) {
 /// Runs on every server, because any may come to lead the root group.
 async fn make_ready(layout: LayoutService, group: GroupId) {
     let known = &layout.known_groups;
-    while known.removal(group).is_none() && !known.ready().contains(&group) {
+    while known.removal(group).is_none() && !known.ready.lock().contains(&group) {
         let _ = layout.start_group(group).await;
         sleep(&layout.env, PAUSE).await;
     }
@@ -101,7 +101,7 @@ async fn follow_placements(server: Arc<MetaServer>, journal: Journal) {
         let members = &view.answer.members;
         let addresses =
             BTreeMap::from_iter(members.iter().map(|(_, member)| (member.server, member.address.clone())));
-        server.known_groups.slots().is_root_wide = addresses.len() > members.voting_servers().len();
+        server.known_groups.slots.lock().is_root_wide = addresses.len() > members.voting_servers().len();
         *server.addresses.lock() = addresses;
         for group in root.layout.groups().skip(1) {
             if matches!(server.replicas.get(group), Some(HostedReplica::Absent))

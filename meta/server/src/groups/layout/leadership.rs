@@ -31,7 +31,12 @@ impl LayoutService {
         for group in self.groups().into_iter().skip(1) {
             let leader = self.leader_of(group)?;
             groups.push(
-                self.known_groups.reports().survey(group).filter(|survey| survey.leader == leader.0)?.clone(),
+                self.known_groups
+                    .reports
+                    .lock()
+                    .survey(group)
+                    .filter(|survey| survey.leader == leader.0)?
+                    .clone(),
             );
         }
         let (_, _, root) = self.leading().await.ok().filter(|_| !self.upgrade.is_permitting_restarts())?;

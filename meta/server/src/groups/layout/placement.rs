@@ -64,8 +64,9 @@ impl LayoutService {
             return Ok(());
         }
         let groups = root.layout.ready_groups().skip(1).map(|group| {
-            let voters = self.known_groups.reports().survey(group).map(voting_servers);
-            let memory_bytes = self.known_groups.reports().weight(group).map_or(0, |weight| weight.memory);
+            let voters = self.known_groups.reports.lock().survey(group).map(voting_servers);
+            let memory_bytes =
+                self.known_groups.reports.lock().weight(group).map_or(0, |weight| weight.memory);
             (group, PlacedGroup { placement: root.layout.placement(group).cloned(), voters, memory_bytes })
         });
         let balancer = ReplicaBalancer::new(

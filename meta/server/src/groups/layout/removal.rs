@@ -25,7 +25,7 @@ pub(super) async fn continue_removals(layout: LayoutService) {
     let mut failures = BTreeMap::<GroupId, usize>::new();
     loop {
         sleep(&layout.env, PAUSE).await;
-        let mut unfinished = layout.known_groups.removals().clone();
+        let mut unfinished = layout.known_groups.removals.lock().clone();
         unfinished.retain(|_, removal| *removal != Removal::Removed);
         failures.retain(|group, _| unfinished.contains_key(group));
         if unfinished.is_empty() {

@@ -84,7 +84,7 @@ impl FileStateMachine {
             None => place(
                 state,
                 *parent,
-                &self.known_groups.slots().sizes(self.config.overfull_records_min),
+                &self.known_groups.slots.lock().sizes(self.config.overfull_records_min),
                 owners,
             ),
         }
@@ -100,7 +100,7 @@ impl FileStateMachine {
             return parents.collect();
         }
         let own = state.layout.group();
-        let sizes = self.known_groups.slots().sizes(self.config.overfull_records_min);
+        let sizes = self.known_groups.slots.lock().sizes(self.config.overfull_records_min);
         let is_drawn =
             |percent| self.group.env.rng("placement", state.applied()).word() % 100 < u64::from(percent);
         let is_drawn = self.config.remote_directories_percent.map(is_drawn);
