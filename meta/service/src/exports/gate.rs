@@ -435,6 +435,21 @@ mod tests {
     use mooseng_meta_state::fixtures::{apply_next, batches, mutate, name};
     use mooseng_meta_state::{ServerMode, StateConfig};
 
+    fn with_keys(mut state: State) -> State {
+        let rotation = ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) };
+        apply_next(&mut state, CommandKind::Export(rotation));
+        state
+    }
+
+    fn mkdir(parent: InodeId) -> Op {
+        Op::Mkdir { parent, name: name("d"), mode: 0o777, umasked: 0, uid: 0, gid: 0 }
+    }
+
+    fn make_directory(state: &mut State, parent: InodeId) -> InodeId {
+        let Ok(Answer::Attr(made)) = mutate(state, SessionId(1), mkdir(parent)) else { panic!("no mkdir") };
+        made.inode
+    }
+
     /// Grants a squashed export of `/`, and returns its mount, which has no tags.
     fn grant_root(state: &mut State, name: &str) -> Requester {
         grant_root_with(state, name, ExportRule { writable: true, ..ExportRule::default() })
@@ -458,11 +473,7 @@ mod tests {
 
     #[test]
     fn a_squashed_export_of_the_root_needs_tags() {
-        let mut state = State::new(StateConfig::default());
-        apply_next(
-            &mut state,
-            CommandKind::Export(ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }),
-        );
+        let mut state = with_keys(State::new(StateConfig::default()));
         let file = InodeId::new(0, IdKind::File, Slot::default(), 7).unwrap();
         let mount = grant_root(&mut state, "anna");
         let gate = Gate::new(&state, &mount).unwrap();
@@ -480,21 +491,15 @@ mod tests {
 
     #[test]
     fn an_export_changes_quotas_only_with_the_option_and_below_its_root() {
-        let mut state = batches::with_mounts();
-        apply_next(
-            &mut state,
-            CommandKind::Export(ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }),
-        );
+        let mut state = with_keys(batches::with_mounts());
         let plain = grant_root(&mut state, "anna");
         let rule = ExportRule { writable: true, quotas: true, ..ExportRule::default() };
         let trusted = grant_root_with(&mut state, "k8s", rule);
-        let mkdir =
-            Op::Mkdir { parent: InodeId::ROOT, name: name("d"), mode: 0o777, umasked: 0, uid: 0, gid: 0 };
-        let Ok(Answer::Attr(below)) = mutate(&mut state, SessionId(1), mkdir) else { panic!("no mkdir") };
+        let below = make_directory(&mut state, InodeId::ROOT);
         for (mount, directory, expected) in [
-            (&plain, below.inode, Err(Refusal::NotPermitted)),
+            (&plain, below, Err(Refusal::NotPermitted)),
             (&trusted, InodeId::ROOT, Err(Refusal::NotPermitted)),
-            (&trusted, below.inode, Ok(())),
+            (&trusted, below, Ok(())),
         ] {
             let mut op = Op::SetQuota { directory, limits: QuotaLimits::default() };
             let mut caller = Caller::ROOT;
@@ -504,11 +509,7 @@ mod tests {
 
     #[test]
     fn an_export_chooses_only_a_granted_class_that_keeps_the_key() {
-        let mut state = batches::with_mounts();
-        apply_next(
-            &mut state,
-            CommandKind::Export(ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }),
-        );
+        let mut state = with_keys(batches::with_mounts());
         let define =
             |name, key| ClassDefinition::parse(name, &["copies=2"], Since::Write, Some(key)).unwrap();
         let definitions = [define("acme", "acme"), define("cold", "acme"), define("other", "other")];
@@ -531,11 +532,7 @@ mod tests {
 
     #[test]
     fn a_batch_obtains_only_directories_in_reach_and_names_only_files_that_it_has_created() {
-        let mut state = State::new(StateConfig::default());
-        apply_next(
-            &mut state,
-            CommandKind::Export(ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }),
-        );
+        let mut state = with_keys(State::new(StateConfig::default()));
         let mount = grant_root(&mut state, "anna");
         let gate = Gate::new(&state, &mount).unwrap();
         let [file, outside] =
@@ -560,8 +557,7 @@ mod tests {
         batch.changes.reverse();
         assert_eq!(gate.batch(&mut batch), Err(Refusal::Stale));
 
-        let mkdir = Op::Mkdir { parent: outside, name: name("d"), mode: 0o777, umasked: 0, uid: 0, gid: 0 };
-        batch.changes = vec![batches::local(mkdir, None)];
+        batch.changes = vec![batches::local(mkdir(outside), None)];
         batch.used = vec![outside];
         batch.spares = 1;
         assert_eq!(gate.batch(&mut batch), Ok(()));
@@ -570,20 +566,10 @@ mod tests {
 
     #[test]
     fn a_batch_reaches_the_deepest_directory_that_its_mount_can_make() {
-        let mut state = batches::with_mounts();
-        apply_next(
-            &mut state,
-            CommandKind::Export(ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }),
-        );
+        let mut state = with_keys(batches::with_mounts());
         let mount = grant_root(&mut state, "anna");
-        let mkdir = |parent| Op::Mkdir { parent, name: name("d"), mode: 0o777, umasked: 0, uid: 0, gid: 0 };
         let depth_max = 8;
-        let deepest = (0..=depth_max).fold(InodeId::ROOT, |parent, _| {
-            let Ok(Answer::Attr(made)) = mutate(&mut state, SessionId(1), mkdir(parent)) else {
-                panic!("no mkdir")
-            };
-            made.inode
-        });
+        let deepest = (0..=depth_max).fold(InodeId::ROOT, |parent, _| make_directory(&mut state, parent));
         let touch = Op::SetAttr { inode: deepest, change: AttrChange::default() };
         let changes = vec![batches::local(touch, None)];
         let mut batch =
