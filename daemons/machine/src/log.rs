@@ -268,6 +268,20 @@ mod tests {
     use super::*;
     use mooseng_core::id::{GroupId, ReplicaId};
 
+    /// A log, and the lines that it writes.
+    fn log_at(level: LogLevel) -> (Log, Receiver<String>) {
+        let (lines, written) = sync_channel(LINES_MAX);
+        let level = AtomicU8::new(level as u8);
+        let log = Log {
+            level,
+            lines,
+            counts: Arc::default(),
+            files: FileNames::default(),
+            events: Mutex::default(),
+        };
+        (log, written)
+    }
+
     #[test]
     fn formats_events_and_skips_frequent_ones() {
         let (group, replica) = (GroupId(0), ReplicaId(3));
@@ -295,14 +309,7 @@ mod tests {
 
     #[test]
     fn a_level_includes_the_more_severe_ones() {
-        let (lines, written) = sync_channel(LINES_MAX);
-        let log = Log {
-            level: AtomicU8::default(),
-            lines,
-            counts: Arc::default(),
-            files: FileNames::default(),
-            events: Mutex::default(),
-        };
+        let (log, written) = log_at(LogLevel::Error);
         let (group, replica) = (GroupId(0), ReplicaId(3));
         let events = [
             Event::Fenced { group, replica, reason: String::new() },
@@ -319,14 +326,7 @@ mod tests {
 
     #[test]
     fn a_reported_error_names_no_path_and_outlasts_a_flood() {
-        let (lines, written) = sync_channel(LINES_MAX);
-        let log = Log {
-            level: AtomicU8::default(),
-            lines,
-            counts: Arc::default(),
-            files: FileNames::default(),
-            events: Mutex::default(),
-        };
+        let (log, written) = log_at(LogLevel::Error);
         assert!(log.files.0.set(Box::new(|_| Some("/secret".into()))).is_ok());
         let file = InodeId::from_raw(7).unwrap();
         log.write(&Event::WriteBackFailed { file, loss: None, why: "full".to_owned() });
@@ -342,14 +342,7 @@ mod tests {
 
     #[test]
     fn debug_lines_do_not_displace_an_error() {
-        let (lines, written) = sync_channel(LINES_MAX);
-        let log = Log {
-            level: AtomicU8::new(LogLevel::Debug as u8),
-            lines,
-            counts: Arc::default(),
-            files: FileNames::default(),
-            events: Mutex::default(),
-        };
+        let (log, written) = log_at(LogLevel::Debug);
         (0..LINES_MAX).for_each(|_| log.write_line(LogLevel::Debug, "no such entry"));
         log.write_line(LogLevel::Error, "data are lost");
         assert!(written.try_iter().last().unwrap().ends_with("data are lost"));
