@@ -207,14 +207,8 @@ mod tests {
         let mut report = LeaderReport { chunk_servers: vec![chunk], ..Default::default() };
         let mut observe = |leader, members: &[MemberHealth], report: &LeaderReport| {
             let group = GroupStatus { leader, term: 4, ..Default::default() };
-            let health = HealthReply {
-                limited_tenants: Vec::new(),
-                faults: Vec::new(),
-                time: 0,
-                locked_keys: 0,
-                members: members.to_vec(),
-                report: (leader == 1).then(|| report.clone()),
-            };
+            let report = (leader == 1).then(|| report.clone());
+            let health = HealthReply { members: members.to_vec(), report, ..Default::default() };
             let events = changes.observe(&group, &health);
             assert!(changes.observe(&group, &health).is_empty(), "after {events:?}");
             events.into_iter().map(|event| event.message).collect::<Vec<_>>().join("\n")
