@@ -90,7 +90,7 @@ impl SliceTime {
     }
 }
 
-/// A slice that extents refer to. Its key is the ID of its parts, to which [`State::stored_id`](crate::State::stored_id)
+/// A slice that extents refer to. Its key is the ID of its parts, to which [`Data::stored_id`](crate::State::stored_id)
 /// leads from an extent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Live {
