@@ -41,7 +41,8 @@ impl Store {
         ] {
             query(delete).bind(bound).execute(&self.pool).await?;
         }
-        let roles: Vec<String> = query_scalar("SELECT DISTINCT role FROM event").fetch_all(&self.pool).await?;
+        let roles: Vec<String> =
+            query_scalar("SELECT DISTINCT role FROM event").fetch_all(&self.pool).await?;
         for role in roles {
             let delete = "DELETE FROM event WHERE role = ?1
                 AND id <= (SELECT id FROM event WHERE role = ?1 ORDER BY id DESC LIMIT 1 OFFSET ?2)";
