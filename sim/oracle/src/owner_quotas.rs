@@ -3,6 +3,7 @@
 
 use crate::Promise;
 use crate::queues::{Judged, Property, States};
+use crate::totals::charged_bytes;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::namespace::{Op, QuotaLimits, Refusal};
 use mooseng_core::owner::{Owner, OwnerUse};
@@ -52,7 +53,7 @@ fn recount(state: &State, owner: Owner) -> OwnerUse {
         .namespace
         .attrs()
         .filter(|attr| attr.inode.volume().is_none() && Owner::both(attr.uid, attr.gid).contains(&owner));
-    sum(owned.map(|attr| OwnerUse { bytes: attr.size.into(), inodes: 1 }))
+    sum(owned.map(|attr| OwnerUse { bytes: charged_bytes(state, &attr).into(), inodes: 1 }))
 }
 
 fn sum(uses: impl Iterator<Item = OwnerUse>) -> OwnerUse {

@@ -5,11 +5,28 @@
 use crate::history::CallInput;
 use crate::{Fact, Observation, Oracle, Promise, Violation, find_inode, find_whiteout};
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{Answer, Attr, Name, Op, Query, Quota, RenameMode, XattrName};
+use mooseng_core::namespace::{Answer, Attr, Caller, Name, Op, Query, Quota, RenameMode, XattrName};
 use mooseng_core::time::WallTime;
+use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, Reply};
+use mooseng_meta_state::query::query;
 use mooseng_sim_model::xattr_charge;
 use std::collections::BTreeMap;
+
+/// The bytes that an inode counts in quotas, by what a walk can read of it.
+pub fn charged_bytes(state: &State, attr: &Attr) -> u64 {
+    if !attr.may_have_xattrs {
+        return attr.size;
+    }
+    let inode = attr.inode;
+    let ask = |question| query(state, &Caller::ROOT, &question);
+    let Ok(Answer::XattrNames(names)) = ask(Query::ListXattr { inode }) else { return attr.size };
+    let lengths = names.iter().filter_map(|name| match ask(Query::GetXattr { inode, name: name.clone() }) {
+        Ok(Answer::Value(value)) => Some((name, value.len())),
+        _ => None,
+    });
+    attr.size + xattr_charge(lengths)
+}
 
 /// A quota with the bytes and inodes that its names use, and those that its orphans use.
 type Account = (Quota, [[u128; 2]; 2]);

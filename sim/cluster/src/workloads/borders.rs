@@ -9,6 +9,7 @@ use mooseng_meta_state::State;
 use mooseng_meta_state::query::query;
 use mooseng_meta_state::quota::check_sums;
 use mooseng_sim_machine::lock;
+use mooseng_sim_oracle::totals::charged_bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
 struct Borders;
@@ -32,7 +33,7 @@ impl Workload for Borders {
 
 #[derive(Default)]
 struct Namespace<'a> {
-    /// Each inode's size and state.
+    /// Each inode's charged bytes and state.
     inodes: BTreeMap<InodeId, (u64, &'a State)>,
     /// The directory of each name of an inode, or the last directory of a removed one that counts.
     parents: BTreeMap<InodeId, Vec<InodeId>>,
@@ -43,7 +44,8 @@ impl<'a> Namespace<'a> {
     fn of(states: Vec<&'a State>) -> Self {
         let mut all = Self::default();
         for state in states {
-            all.inodes.extend(state.namespace.attrs().map(|attr| (attr.inode, (attr.size, state))));
+            let attrs = state.namespace.attrs();
+            all.inodes.extend(attrs.map(|attr| (attr.inode, (charged_bytes(state, &attr), state))));
             state
                 .namespace
                 .names()
@@ -71,6 +73,11 @@ impl<'a> Namespace<'a> {
         let mut charged: BTreeMap<InodeId, u64> = BTreeMap::new();
         for (inode, (size, _)) in &self.inodes {
             self.above(*inode).for_each(|directory| *charged.entry(directory).or_default() += 1);
+            // A directory counts its attributes in its own total.
+            if inode.kind() == IdKind::Directory {
+                let [bytes, _] = sums.entry(*inode).or_default();
+                *bytes = bytes.saturating_add(*size);
+            }
             for directory in self.above(*inode).filter(|_| !self.removed.contains(inode)) {
                 let [bytes, inodes] = sums.entry(directory).or_default();
                 (*bytes, *inodes) = (bytes.saturating_add(*size), *inodes + 1);
