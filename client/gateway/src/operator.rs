@@ -32,6 +32,9 @@ const NO_GATEWAY: &str = "this cluster has no gateway; start `mooseng server gat
 const WAY_BACK: &str =
     "; if the region is `leaving` now, repeat this command, or undo it there with `mooseng volume join`";
 
+/// Ends the line of a command that has not failed, but whose wait is over.
+pub const UNFINISHED: &str = "; the wait is over, but a change may still take effect";
+
 /// Each error is one line for the operator.
 #[derive(Clone)]
 pub struct Operator {
@@ -76,7 +79,7 @@ impl Operator {
         let mut view = self.view().await?;
         view.table().map_err(line)?;
         while view.live_gateways.is_empty() {
-            self.pause(end, NO_GATEWAY).await?;
+            self.pause(end, NO_GATEWAY).await.map_err(|_| NO_GATEWAY)?;
             view = self.view().await?;
         }
         let [authority] = &view.contact.authorities[..] else {
@@ -184,7 +187,7 @@ impl Operator {
     /// Waits before the next attempt, or fails with `why` if the time is over.
     async fn pause(&self, end: Instant, why: &str) -> Result<(), String> {
         if self.now() >= end {
-            return Err(why.to_owned());
+            return Err(format!("{why}{UNFINISHED}"));
         }
         sleep(&self.env, PAUSE).await;
         Ok(())

@@ -4,6 +4,7 @@ use crate::conflicts::ConflictError;
 use crate::words::escaped;
 use mooseng_client::ClientError;
 use mooseng_core::namespace::Refusal;
+use mooseng_gateway::operator::UNFINISHED;
 use mooseng_net::history::{SnapshotError, SnapshotRefusal};
 use mooseng_net::hosts::LeaderError;
 use mooseng_net::rpc::Code;
@@ -113,7 +114,8 @@ impl AdminError {
 
 /// The line may quote a peer.
 pub fn failed(line: String) -> AdminError {
-    AdminError::Other(escaped(&line))
+    let line = escaped(&line);
+    if line.ends_with(UNFINISHED) { AdminError::Unanswered(line) } else { AdminError::Other(line) }
 }
 
 impl From<LeaderError> for AdminError {
