@@ -93,3 +93,11 @@ def test_schemathesis_finds_no_error(cluster, pytestconfig, tmp_path):
     command = [f"{sys.prefix}/bin/schemathesis", "run", "openapi.json", f"--url={cluster.api.url}", f"--checks={checks}", *effort]
     command += [f"--header=Authorization: Bearer {cluster.api.token}", f"--exclude-operation-id-regex=^sign_out$|{NOT_FUZZED}"]
     subprocess.run([*command, "--request-timeout=120", "--suppress-health-check=all"], cwd=tmp_path, check=True)
+
+
+def test_a_taken_name_of_a_class_needs_yes(cluster):
+    for _ in range(2):
+        cluster.class_create("taken", "copies=3")
+    cluster.class_create.check_refused("--yes", "taken", "copies=2")
+    assert "copies=3" in cluster.class_create.json("taken", "copies=2", dry_run=True)["effect"]
+    assert "redefined" in cluster.class_create("taken", "copies=2", yes=True)

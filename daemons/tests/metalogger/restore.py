@@ -61,7 +61,7 @@ def restore(cluster, archive, **flags):
 def points_restore_a_database(cluster):
     """SQLite commits numbered rows while leaders die, slots move, and an operator takes backups."""
     point = cluster.start()
-    cluster.config_set("points.keep", "5s=60")
+    cluster.config_set("points.keep", "5s=60", yes=True)
     logger = cluster.metalogger()
     database = sqlite3.connect(point / "rows.db", isolation_level=None, check_same_thread=False)
     database.execute("create table rows (number integer primary key, filler blob)")
@@ -145,7 +145,7 @@ def latest_keeps_history_classes_and_keys(cluster):
 def points_outlive_rewrites_and_revocations(cluster):
     """After the point, its data get another key and are compacted, a group is added, and credentials are revoked."""
     point, data = cluster.start(), os.urandom(4 * MIB)
-    cluster.config_set("points.keep", "3s=60")
+    cluster.config_set("points.keep", "3s=60", yes=True)
     logger = cluster.metalogger()
     cluster.key_create("default")
     anna = cluster.credential("operator/anna")
@@ -170,14 +170,14 @@ def points_outlive_rewrites_and_revocations(cluster):
 
 def verify_names_damaged_files(cluster):
     point = cluster.start()
-    cluster.config_set("points.keep", "2s=60")
+    cluster.config_set("points.keep", "2s=60", yes=True)
     logger = cluster.metalogger()
     write(point / "early", b"early" * 100_000)
     chosen = next_point(cluster, logger)
-    cluster.config_set("points.keep", "1d=1")
+    cluster.config_set("points.keep", "1d=1", yes=True)
     while not logger.files("*.log"):
         os.setxattr(point / "tick", "user.filler", os.urandom(60_000))
-    cluster.config_set("points.keep", "2s=60")
+    cluster.config_set("points.keep", "2s=60", yes=True)
     next_point(cluster, logger)
     logger.kill()
     destroy_metadata(cluster)
@@ -207,7 +207,7 @@ def verify_names_damaged_files(cluster):
 def points_disturb_nothing(cluster):
     """Two metaloggers take one point per second beside snapshots and backups. Then the cluster is idle."""
     point = cluster.start()
-    cluster.config_set("points.keep", "1s=30")
+    cluster.config_set("points.keep", "1s=30", yes=True)
     loggers = [cluster.metalogger(name=name) for name in ("one", "two")]
     writer = Writer(lambda step: write(point / "file", os.urandom(100_000)))
     for number in range(4):
@@ -226,7 +226,7 @@ def points_disturb_nothing(cluster):
 def points_give_way_on_full_disks(cluster):
     """The last point is replaced although none is due. Without a metalogger, the operator releases the last one."""
     point, data = cluster.start(chunks=2, chunk_mib=700), os.urandom(16 * MIB)
-    cluster.config_set("points.keep", "2s=4")
+    cluster.config_set("points.keep", "2s=4", yes=True)
     logger = cluster.metalogger()
 
     def fits(name):
@@ -256,13 +256,14 @@ def points_give_way_on_full_disks(cluster):
 
     for _ in range(3):
         next_point(cluster, logger)
-    fill_and_remove(lambda: (replace_soon(), cluster.config_set("points.keep", "1d=2")))
+    fill_and_remove(lambda: (replace_soon(), cluster.config_set("points.keep", "1d=2", yes=True)))
     wait_until("the space has returned", lambda: cluster.stored_bytes() < 2 * 16 * MIB)
-    cluster.config_set("points.keep", "2s=4")
+    cluster.config_set("points.keep", "2s=4", yes=True)
     fill_and_remove(lambda: (replace_soon(), logger.kill()))
     time.sleep(GARBAGE_SECONDS)
     assert not fits("late") and "points.keep off" in cluster.status()
-    cluster.config_set("points.keep", "off")
+    cluster.config_set.check_refused("--yes", "points.keep", "off")
+    cluster.config_set("points.keep", "off", yes=True)
     wait_until("writes succeed again", lambda: fits("late"))
 
 

@@ -18,7 +18,7 @@ def wait_until_healthy(cluster):
 
 def silence_and_a_missing_point_are_warnings(cluster):
     point = cluster.start()
-    cluster.config_set("points.keep", "10s=3")
+    cluster.config_set("points.keep", "10s=3", yes=True)
     logger = cluster.metalogger()
     writer = Writer(lambda step: (point / f"file-{step}").write_text("text"), sleep_seconds=1)
     wait_until("there are two points", lambda: (cluster.status_json()["points"] or {}).get("count", 0) > 1)
@@ -36,7 +36,7 @@ def silence_and_a_missing_point_are_warnings(cluster):
 
 def an_idle_cluster_needs_no_point(cluster):
     cluster.start()
-    cluster.config_set("points.keep", "10s=3")
+    cluster.config_set("points.keep", "10s=3", yes=True)
     cluster.metalogger(no_feed=True)
 
     def is_old():

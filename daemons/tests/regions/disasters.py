@@ -71,7 +71,7 @@ def returning_home(regions):
     regions.wait_for_reason("r1", "mooseng volume conflict")
     conflicts = {one["path"]: one["kind"] for one in regions.conflict_ls.json()["conflicts"]}
     assert conflicts == {"/mirror/unsent": "unsent", "/mirror/unsent-changes.txt": "unsent"}, conflicts
-    regions.conflict_resolve.json("/mirror/unsent-changes.txt", keep="other")
+    regions.conflict_resolve.json("/mirror/unsent-changes.txt", keep="other", yes=True)
     directory = regions.conflict_resolve.json("/mirror/unsent", keep="this")["saved_in"]
     assert regions.path("r1", f".{directory}/unsent").read_bytes() == data and not regions.conflict_ls.json()["conflicts"]
 

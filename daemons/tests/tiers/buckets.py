@@ -147,7 +147,7 @@ def bucket_mistakes(cluster):
     assert "NOT that bucket" in cluster.bucket_add.attempt("cloud", f"{URL}o", **store.flags).stdout
     store.add()
 
-    cluster.class_create("cold", "copies=2")
+    cluster.class_create("cold", "copies=2", yes=True)
     wait_until("the bucket is empty", lambda: not store.objects())
     cluster.bucket_rm("cloud", directory=store.flags["directory"])
     wait_until("`status` has no bucket", lambda: cluster.status_json()["buckets"] == [])

@@ -19,7 +19,7 @@ def verify(path):
 
 def make_directory(cluster, name, *stages):
     """Returns a new directory in a new class of the same name."""
-    cluster.class_create(name, *stages)
+    cluster.class_create(name, *stages, yes=True)
     (cluster.point / name).mkdir()
     cluster.class_set(f"/{name}", name)
     return cluster.point / name
@@ -68,7 +68,7 @@ def shared_through_stages(cluster):
 
     reader = Writer(lambda step: verify(paths[step % len(paths)]))
     with cluster.faults():
-        cluster.class_create("media", "copies=3", "after=1s ec=4+2")
+        cluster.class_create("media", "copies=3", "after=1s ec=4+2", yes=True)
         wait_until("all slices are in the second stage", has_moved)
     reader.finish(steps=len(paths))
 
@@ -78,7 +78,7 @@ def shared_through_stages(cluster):
     verify(paths[0])
     wait_until("all slices are in the first stage", lambda: stage_bytes(cluster, "media") == [FILE_BYTES, 0])
     cluster.backup_release(yes=True)
-    cluster.class_create("media", "copies=3", "after=1s ec=4+2")
+    cluster.class_create("media", "copies=3", "after=1s ec=4+2", yes=True)
     wait_until("the old parts are deleted", lambda: has_moved() and cluster.stored_bytes() < 1.6 * FILE_BYTES)
     print(f"twelve views of a file take {cluster.stored_bytes() / FILE_BYTES:.2f} times its size")
     for path in paths:

@@ -2,6 +2,7 @@
 
 use crate::action::Outcome;
 use crate::call;
+use crate::consent::Consent;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
 use crate::value::{ByteSize, FromText, Percent};
@@ -48,12 +49,14 @@ pub struct ConfigSet {
     name: String,
     /// Such as 200MiB/s or 25%
     value: String,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 pub(crate) async fn set(admin: &Admin, options: ConfigSet) -> Result<Outcome<Settings>> {
     let setting = Setting::named(&options.name).map_err(AdminError::Other)?;
-    change(admin, parse(setting, &options.value).map_err(AdminError::Other)?).await?;
-    list(admin, Some(setting)).await
+    change(admin, setting, Some(parse(setting, &options.value).map_err(AdminError::Other)?), options.consent)
+        .await
 }
 
 /// Give a setting its default again
@@ -61,21 +64,49 @@ pub(crate) async fn set(admin: &Admin, options: ConfigSet) -> Result<Outcome<Set
 pub struct ConfigReset {
     /// The setting
     name: String,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 pub(crate) async fn reset(admin: &Admin, options: ConfigReset) -> Result<Outcome<Settings>> {
-    let setting = Setting::named(&options.name).map_err(AdminError::Other)?;
-    change(admin, ClusterSetting { name: options.name, value: None }).await?;
-    list(admin, Some(setting)).await
+    change(admin, Setting::named(&options.name).map_err(AdminError::Other)?, None, options.consent).await
 }
 
 /// By name: a number, a text, or null for the default.
 #[derive(Serialize, ToSchema)]
 pub struct Settings(BTreeMap<String, Value>);
 
-async fn change(admin: &Admin, setting: ClusterSetting) -> Result<()> {
-    let request = SetSettingRequest { setting: Some(setting) };
-    call!(admin.leader(), AdminClient::set_setting, request).map(drop)
+async fn change(
+    admin: &Admin,
+    setting: Setting,
+    value: Option<u64>,
+    consent: Consent,
+) -> Result<Outcome<Settings>> {
+    if !consent.is_given()
+        && let Some(loss) = loss(admin, setting, value).await?
+    {
+        consent.ask(admin.surface, loss).await?;
+    }
+    consent.announce(&format!("This changes {} on all servers.", setting.name()))?;
+    let request =
+        SetSettingRequest { setting: Some(ClusterSetting { name: setting.name().to_owned(), value }) };
+    call!(admin.leader(), AdminClient::set_setting, request)?;
+    list(admin, Some(setting)).await
+}
+
+/// What the cluster may no longer keep under a new value.
+async fn loss(admin: &Admin, setting: Setting, value: Option<u64>) -> Result<Option<&'static str>> {
+    Ok(match setting {
+        Setting::PointsKeep if !admin.leader().report().await?.points.is_empty() => {
+            Some("The restore points that this schedule does not keep lose their removed data for good.")
+        }
+        Setting::BackupsHeld
+            if admin.leader().report().await?.held_backups.len() as u64 > value.unwrap_or(BACKUPS_HELD) =>
+        {
+            Some("The oldest backups lose their removed data for good.")
+        }
+        _ => None,
+    })
 }
 
 async fn list(admin: &Admin, only: Option<Setting>) -> Result<Outcome<Settings>> {
@@ -85,18 +116,18 @@ async fn list(admin: &Admin, only: Option<Setting>) -> Result<Outcome<Settings>>
     Ok(Outcome::new(reply, table(["SETTING", "VALUE"], all.into_iter().map(row))))
 }
 
-fn parse(setting: Setting, text: &str) -> Result<ClusterSetting, String> {
-    let name = setting.name().to_owned();
+fn parse(setting: Setting, text: &str) -> Result<u64, String> {
+    let name = setting.name();
     if text == DEFAULT {
         return Err(format!("{name}: `{DEFAULT}` is no value; run `mooseng config reset {name}`"));
     }
     if setting == Setting::WorkersLabel {
         let label = text.parse::<Label>().map_err(|error| format!("{name}: {error}"))?;
-        return Ok(ClusterSetting { name, value: Some(label.to_raw()) });
+        return Ok(label.to_raw());
     }
     if setting == Setting::PointsKeep {
         let schedule = text.parse::<PointSchedule>().map_err(|error| format!("{name}: {error}"))?;
-        return Ok(ClusterSetting { name, value: Some(schedule.to_raw()) });
+        return Ok(schedule.to_raw());
     }
     let (value, example) = if setting == Setting::RepairShare {
         (Percent::from_text(text).map(|Percent(number)| number), Percent::FORM)
@@ -109,7 +140,7 @@ fn parse(setting: Setting, text: &str) -> Result<ClusterSetting, String> {
     let value =
         value.map_err(|why| format!("{name}: `{}` {}; write {example}", escaped(text), escaped(&why)))?;
     setting.check(value)?;
-    Ok(ClusterSetting { name, value: Some(value) })
+    Ok(value)
 }
 
 fn json_value(entry: &ClusterSetting) -> Value {

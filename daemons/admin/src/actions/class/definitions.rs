@@ -2,6 +2,7 @@
 
 use crate::action::{Done, Outcome, done};
 use crate::classes::{Class, ratio, summaries};
+use crate::consent::Consent;
 use crate::context::Admin;
 use crate::error::{AdminError, Result};
 use crate::words::{human_size, or_dash, silent_groups, table};
@@ -28,14 +29,23 @@ pub struct ClassCreate {
     /// Accept a stage that the loss of one host or rack makes unreadable, and the removal of the key
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 pub(crate) async fn create(admin: &Admin, options: ClassCreate) -> Result<Outcome<Done>> {
-    let ClassCreate { name, stages, since, key, force } = &options;
+    let ClassCreate { name, stages, since, key, force, consent } = &options;
     let new = ClassDefinition::parse(name, stages, *since, key.as_deref()).map_err(AdminError::Other)?;
     let classes = admin.namespace().await?.classes().await?;
+    let old = classes.0.values().find(|old| old.name == *name);
+    if let Some(old) = old.filter(|old| **old != new) {
+        let effect =
+            format!("{name} exists as {}. All its data will follow the new definition.", arguments(old));
+        consent.ask(admin.surface, &effect).await?;
+    }
+    consent.announce(&format!("This defines {name}."))?;
     mooseng_net::classes::define(admin.leader().route(), &new, *force).await?;
-    done(match classes.0.values().find(|old| old.name == *name) {
+    done(match old {
         None => format!("defined {name}; use it with `mooseng class set -r PATH {name}`"),
         Some(old) if *old == new => format!("{name} has this definition already"),
         Some(old) if old.key != new.key => format!(

@@ -3,6 +3,7 @@
 use crate::action::Outcome;
 use crate::actions::session::client_info;
 use crate::conflicts::{self, Keep, LostAndFound, full_path, kind_name};
+use crate::consent::Consent;
 use crate::context::Admin;
 use crate::error::{AdminError, Result, failed};
 use crate::namespace::Namespace;
@@ -80,10 +81,12 @@ pub struct ConflictResolve {
     /// Selects one of several conflicts with this path
     #[arg(long, value_name = "NUMBER")]
     inode: Option<u64>,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 pub(crate) async fn resolve(admin: &Admin, options: ConflictResolve) -> Result<Outcome<Saved>> {
-    let ConflictResolve { path, keep, inode } = options;
+    let ConflictResolve { path, keep, inode, consent } = options;
     let own = &admin.region().await?;
     let shown = path.to_string();
     let unknown = || failed(format!("{shown}: has no conflict; use a PATH of `mooseng volume conflict ls`"));
@@ -101,6 +104,11 @@ pub(crate) async fn resolve(admin: &Admin, options: ConflictResolve) -> Result<O
         return Err(failed(format!("{shown}: has {} conflicts; {remedy}", found.len())));
     }
     let conflict = &found.first().ok_or_else(unknown)?.conflict;
+    if !matches!(keep, Keep::Both) && !keep.needs_copy(conflict) {
+        let effect = format!("One side of the conflict at {shown} is deleted or replaced, in all regions.");
+        consent.ask(admin.surface, &effect).await?;
+    }
+    consent.announce(&format!("This clears the conflict at {shown}, and deletes nothing."))?;
     admin.note_subject(conflict.inode);
     if keep.needs_copy(conflict) {
         let target = save_unsent(&own.namespace, &entry.path, &found).await?;
