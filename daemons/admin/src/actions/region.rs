@@ -120,9 +120,12 @@ pub struct RegionRm {
 }
 
 pub(crate) async fn rm(admin: &Admin, RegionRm { name, consent }: RegionRm) -> Result<Outcome<Done>> {
+    let own = &admin.region().await?;
+    if !consent.is_given() {
+        own.find_region(&name).await?;
+    }
     let effect = format!("This removes {name} for good. The changes that it has not sent never arrive.");
     consent.ask(admin.surface, &effect).await?;
-    let own = &admin.region().await?;
     own.operator.remove_region(&name).await.map_err(failed)?;
     done(format_args!("region {name} is removed here; repeat this in each other region"))
 }

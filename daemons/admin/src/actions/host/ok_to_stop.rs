@@ -1,6 +1,6 @@
 //! `mooseng host ok-to-stop`: says whether hosts or servers may stop now. It changes nothing.
 
-use super::chunk_servers::Node;
+use super::chunk_servers::{Node, Subject, resolve};
 use crate::action::Outcome;
 use crate::context::Admin;
 use crate::error::{AdminError, EXIT_ERROR, EXIT_WARNING, Result};
@@ -34,6 +34,9 @@ pub struct DiskOkToStop {
 }
 
 pub(crate) async fn of_disks(admin: &Admin, options: DiskOkToStop) -> Result<Outcome<StopCheck>> {
+    for disk in &options.disks {
+        resolve(&mut admin.leader(), &Subject::Disk(*disk)).await?;
+    }
     check(admin, &Vec::from_iter(options.disks.iter().map(u64::to_string))).await
 }
 
@@ -56,7 +59,7 @@ async fn check(admin: &Admin, names: &[String]) -> Result<Outcome<StopCheck>> {
             (None, Some(member)) => stop.metadata_servers.push(member.server),
             (None, None) => {
                 let line = format!("host: there is no host or server `{name}`; `mooseng host ls` lists them");
-                return Err(AdminError::Other(escaped(&line)));
+                return Err(AdminError::NotFound(escaped(&line)));
             }
         }
     }

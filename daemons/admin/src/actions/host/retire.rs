@@ -1,5 +1,6 @@
 //! `mooseng disk rm`: removes one disk for good.
 
+use super::chunk_servers::{Subject, resolve};
 use crate::action::{Done, Outcome, done};
 use crate::consent::Consent;
 use crate::context::Admin;
@@ -32,6 +33,9 @@ pub struct DiskRm {
 pub(crate) async fn rm(admin: &Admin, options: DiskRm) -> Result<Outcome<Done>> {
     let leader = &mut admin.leader();
     let server = options.disk;
+    if !options.force && !options.consent.is_given() {
+        resolve(leader, &Subject::Disk(server)).await?;
+    }
     let effect = if options.force && !options.consent.is_given() {
         effect_of_force(leader, &admin.survey().await?, server).await?
     } else {

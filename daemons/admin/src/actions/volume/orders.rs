@@ -139,12 +139,12 @@ pub struct VolumeResync {
 pub(crate) async fn resync(admin: &Admin, options: VolumeResync) -> Result<Outcome<Saved>> {
     let own = &admin.region().await?;
     let (volume, path) = options.subject.find(own).await?;
-    let effect = format!("Another region's state replaces {path} here. Unsent files go to /lost+found.");
-    options.consent.ask(admin.surface, &effect).await?;
     let source = match &options.from {
         Some(name) => Some(own.find_region(name).await?),
         None => None,
     };
+    let effect = format!("Another region's state replaces {path} here. Unsent files go to /lost+found.");
+    options.consent.ask(admin.surface, &effect).await?;
     options.subject.order(own, Order::Resync { volume, source }).await?;
     let mut unsent = conflicts::list(&own.namespace.session, volume, usize::MAX).await?;
     unsent.retain(|listed| listed.conflict.kind == ConflictKind::Unsent);
@@ -174,9 +174,9 @@ pub(crate) async fn unshare(admin: &Admin, options: VolumeUnshare) -> Result<Out
     let own = &admin.region().await?;
     let (volume, path) = options.subject.find(own).await?;
     let name = &options.name;
+    let region = own.find_region(name).await?;
     let loss = if options.force { " Its unsent changes never arrive." } else { "" };
     options.consent.ask(admin.surface, &format!("{name} leaves {path}.{loss}")).await?;
-    let region = own.find_region(name).await?;
     options.subject.order(own, Order::RemoveMember { volume, region, is_forced: options.force }).await?;
     done(format_args!("{name} no longer shares {path}"))
 }
