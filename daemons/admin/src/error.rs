@@ -99,13 +99,19 @@ impl AdminError {
         match self {
             Self::Usage(_) => ErrorCode::Usage,
             Self::Unconfirmed(_) => ErrorCode::Unconfirmed,
-            Self::Denied(_) => ErrorCode::Denied,
+            Self::Denied(_) | Self::Client(ClientError::Denied { .. }) => ErrorCode::Denied,
             Self::NotFound(_) | Self::Refused { refusal: Refusal::NotFound | Refusal::Stale, .. } => {
                 ErrorCode::NotFound
             }
             Self::Unanswered(_)
             | Self::Client(ClientError::TimedOut { .. } | ClientError::NotReached { .. }) => {
                 ErrorCode::NoAnswer
+            }
+            // The refusals of servers have no kind for a wrong name. They all use these words.
+            Self::Other(line) | Self::Client(ClientError::Refused { what: line })
+                if line.contains(": there is no ") =>
+            {
+                ErrorCode::NotFound
             }
             _ => ErrorCode::Failed,
         }

@@ -2,6 +2,7 @@
 
 use crate::context::ClientSettings;
 use crate::error::{AdminError, Result, failed};
+use crate::words::escaped;
 use mooseng_client::ClientError;
 use mooseng_core::time::Instant;
 use mooseng_machine::RealEnv;
@@ -59,7 +60,13 @@ impl Leader {
         call: impl AsyncFn(Channel, Instant) -> Result<T, CallError>,
     ) -> Result<T> {
         let attempt = self.call(async |channel, end| match call(channel, end).await {
-            Err(CallError::Status(status)) if codes.contains(&status.code) => Ok(Err(failed(status.message))),
+            Err(CallError::Status(Status { code, message, .. })) if codes.contains(&code) => {
+                Ok(Err(if code == Code::Denied {
+                    AdminError::Denied(escaped(&message))
+                } else {
+                    failed(message)
+                }))
+            }
             result => result.map(Ok),
         });
         attempt.await?

@@ -101,3 +101,20 @@ def test_a_taken_name_of_a_class_needs_yes(cluster):
     cluster.class_create.check_refused("--yes", "taken", "copies=2")
     assert "copies=3" in cluster.class_create.json("taken", "copies=2", dry_run=True)["effect"]
     assert "redefined" in cluster.class_create("taken", "copies=2", yes=True)
+
+
+def test_an_error_has_the_code_of_its_cause(cluster):
+    def code(*words):
+        done = cluster.run_printed.attempt(*words, json=True)
+        return done.returncode, json.loads(done.stdout)["error"]["code"]
+
+    reader = f"--credential={cluster.credential('reader/carl')}"
+    for line in "token ls", "file du /", "cluster confirm --yes":
+        assert code(*line.split(), reader) == (1, "denied"), line
+    for line in "cluster session evict 999999", "disk maintenance 999 1m", "disk rm 999 --dry-run", "cluster group rm 9 --yes":
+        assert code(*line.split()) == (1, "not_found"), line
+    assert code("disk", "ok-to-stop", "1") == (3, "not_found")
+    assert code("snapshot", "rm") == (2, "usage")
+    assert code("cluster", "confirm") == (1, "unconfirmed")
+    for method, path, request in ("GET", "snapshot/rm", {}), ("POST", "snapshot/rm", {"data": "{"}), ("GET", "events?limit=x", {}):
+        assert cluster.api.send(method, path, **request).json()["error"]["code"] == "usage", path

@@ -183,7 +183,9 @@ impl Exports for Service {
         let wanted = Export { principal, root, path, rule, classes, broker };
         if let Some(export) = state.exports.named(&name) {
             if *export != (Export { principal: export.principal.clone(), ..wanted }) {
-                return Err(Status::invalid(format!("name: {name} has another export; revoke it first")));
+                return Err(Status::invalid(format!(
+                    "name: {name} has another export; run `mooseng export rm {name}` first"
+                )));
             }
             return Ok(GrantExportReply { export: Some(export.into()) });
         }

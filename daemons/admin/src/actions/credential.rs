@@ -139,7 +139,7 @@ pub async fn all(leader: &mut Leader) -> Result<ListIdentitiesReply> {
 pub async fn find_token(leader: &mut Leader, id: [u8; ID_BYTES]) -> Result<Bytes> {
     let mut hashes = page(leader, String::new()).await?.tokens.into_iter().map(|token| token.hash);
     let unknown = "token: no valid one has this ID; `mooseng token ls` lists them";
-    hashes.find(|hash| hash.starts_with(&id)).ok_or_else(|| AdminError::Other(unknown.to_owned()))
+    hashes.find(|hash| hash.starts_with(&id)).ok_or_else(|| AdminError::NotFound(unknown.to_owned()))
 }
 
 async fn page(leader: &mut Leader, after: String) -> Result<ListIdentitiesReply> {

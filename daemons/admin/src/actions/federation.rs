@@ -2,11 +2,12 @@
 
 use crate::conflicts::ConflictError;
 use crate::context::Admin;
-use crate::error::{Result, failed};
+use crate::error::{AdminError, Result, failed};
 use crate::namespace::Namespace;
 use crate::path::PathOr;
 use crate::regions::Regions;
 use crate::value::{ByteSize, FromText};
+use crate::words::escaped;
 use mooseng_core::id::{RegionId, VolumeId};
 use mooseng_gateway::operator::Operator;
 use mooseng_volume::{
@@ -78,7 +79,9 @@ impl RegionSession {
     pub async fn find_region(&self, name: &str) -> Result<RegionId> {
         let named = self.table().await?.regions.into_iter().filter(|(_, entry)| entry.name == name);
         let found = named.min_by_key(|(_, entry)| entry.is_removed).map(|(region, _)| region);
-        found.ok_or_else(|| failed(format!("there is no region {name}; see `mooseng region ls`")))
+        found.ok_or_else(|| {
+            AdminError::NotFound(escaped(&format!("there is no region {name}; see `mooseng region ls`")))
+        })
     }
 
     /// Finds a volume by its path or its number.
@@ -89,7 +92,9 @@ impl RegionSession {
         };
         let mut volumes = self.table().await?.volumes.into_iter();
         let found = volumes.find(|(id, entry)| entry.path == name || id.get().to_string() == name);
-        found.ok_or_else(|| failed(format!("there is no volume {name}; see `mooseng volume ls`")))
+        found.ok_or_else(|| {
+            AdminError::NotFound(escaped(&format!("there is no volume {name}; see `mooseng volume ls`")))
+        })
     }
 
     /// For an order that needs only a few round trips.

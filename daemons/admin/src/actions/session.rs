@@ -75,7 +75,7 @@ pub(crate) async fn evict(admin: &Admin, options: SessionEvict) -> Result<Outcom
         tokio::time::sleep(EVICT_PAUSE).await;
     }
     if !existed {
-        return Err(AdminError::Other(format!(
+        return Err(AdminError::NotFound(format!(
             "session {session} does not exist; see `mooseng cluster session ls`"
         )));
     }

@@ -104,7 +104,7 @@ pub(crate) async fn purge(admin: &Admin, TrashPurge { path, consent }: TrashPurg
     match (live, path.split_last()) {
         (Some(directory), _) => names += walk(namespace, &path, directory, TrashTask::Purge).await?,
         (None, Some((parent, _))) if names == 0 => {
-            return Err(AdminError::Other(format!(
+            return Err(AdminError::NotFound(format!(
                 "{path}: not in the trash; see `mooseng trash ls {parent}`"
             )));
         }

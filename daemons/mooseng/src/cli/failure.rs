@@ -72,6 +72,7 @@ impl CliError {
             CliError::Settings(_) | CliError::Usage(_) => ErrorCode::Usage,
             // This error has no kinds.
             CliError::Backup(error) if error.0.starts_with("no leader answered") => ErrorCode::NoAnswer,
+            CliError::Backup(error) if error.0.contains(": Denied: ") => ErrorCode::Denied,
             _ => ErrorCode::Failed,
         }
     }

@@ -76,7 +76,7 @@ impl Id {
         let paths = paths_of(leader, &inodes, Links::All).await?;
         if paths.is_empty() {
             reasons.extend(inodes.first().map(|inode| format!("inode {inode} does not exist")));
-            return Err(AdminError::Other(escaped(&reasons.join("; "))));
+            return Err(AdminError::NotFound(escaped(&reasons.join("; "))));
         }
         Ok(paths)
     }

@@ -72,7 +72,7 @@ pub async fn resolve(leader: &mut Leader, subject: &Subject) -> Result<Node> {
         }
     };
     if node.chunks.is_empty() {
-        return Err(AdminError::Other(format!("{problem}; `mooseng disk ls` lists them")));
+        return Err(AdminError::NotFound(format!("{problem}; `mooseng disk ls` lists them")));
     }
     Ok(node)
 }

@@ -56,7 +56,9 @@ impl Mover {
         if group == 1 || self.balance(None).await?.groups.iter().any(|size| size.group == group) {
             return Ok(());
         }
-        Err(AdminError::Other(format!("{field}: there is no group {group}; see `mooseng cluster group ls`")))
+        Err(AdminError::NotFound(format!(
+            "{field}: there is no group {group}; see `mooseng cluster group ls`"
+        )))
     }
 
     /// The slots of a group according to its leader, in order.
