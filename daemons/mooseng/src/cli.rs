@@ -88,10 +88,11 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> u8 {
     }
     let is_check = failure::is_check(&arguments);
     let is_mount = arguments.get(1).is_some_and(|word| word == "mount");
+    let has_json_flag = arguments.iter().any(|word| word == "--json");
     let exit = |code| if is_check && code != 0 { EXIT_UNKNOWN } else { code };
     let matches = match command().try_get_matches_from(arguments) {
         Ok(matches) => matches,
-        Err(error) => return exit(report_usage(&error)),
+        Err(error) => return exit(report_usage(&error, has_json_flag)),
     };
     let result = tree::run(&matches);
     mooseng_machine::flush_log();
@@ -121,7 +122,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> u8 {
 }
 
 /// Prints a usage error as one line, or help text unchanged. Returns the exit code.
-fn report_usage(error: &clap::Error) -> u8 {
+fn report_usage(error: &clap::Error, wants_json: bool) -> u8 {
     use ErrorKind::{DisplayHelp, DisplayHelpOnMissingArgumentOrSubcommand, DisplayVersion};
     match error.kind() {
         DisplayHelp | DisplayVersion => {
@@ -133,7 +134,11 @@ fn report_usage(error: &clap::Error) -> u8 {
             2
         }
         _ => {
-            stderr::log(value_error(error).unwrap_or_else(|| one_line(&error.to_string())));
+            let line = value_error(error).unwrap_or_else(|| one_line(&error.to_string()));
+            if wants_json {
+                let _ = output::print_object(&ErrorReply::of(ErrorCode::Usage, &line));
+            }
+            stderr::log(line);
             2
         }
     }

@@ -33,7 +33,11 @@ const CHECKS: [&str; 7] = [
 
 /// Whether a command line runs a check. It need not be valid.
 pub(super) fn is_check(arguments: &[OsString]) -> bool {
-    let has_word = |(index, word): (usize, &str)| arguments.get(index + 1).is_some_and(|given| given == word);
+    // Only `security audit` takes flags before its last word.
+    let has_word = |(index, word): (usize, &str)| match arguments.get(index + 1..) {
+        Some([next, later @ ..]) => next == word || (index == 2 && later.iter().any(|given| given == word)),
+        _ => false,
+    };
     CHECKS.iter().any(|check| check.split(' ').enumerate().all(has_word))
 }
 

@@ -29,7 +29,8 @@ pub(in crate::cli) struct ConfirmOptions {
 pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, options) = parse_subcommand::<ConfirmOptions>(matches)?;
     run_client(settings, async |admin| {
-        options.consent.ask(Surface::Text, WARNING).await?;
+        let surface = if options.json { Surface::Json } else { Surface::Text };
+        options.consent.ask(surface, WARNING).await?;
         backup::confirm(&mut leader_client(&admin), options.force).await?;
         print_line(match options.json {
             true => r#"{"confirmed": true}"#,

@@ -67,7 +67,7 @@ pub(in crate::cli) fn run(arguments: Vec<OsString>) -> u8 {
     let matches = match command().try_get_matches_from(arguments) {
         Ok(matches) => matches,
         Err(error) => {
-            report_usage(&error);
+            report_usage(&error, false);
             return if error.use_stderr() { EXIT_USAGE } else { 0 };
         }
     };
