@@ -17,10 +17,11 @@ use crate::sign_in::User;
 use axum::extract::{DefaultBodyLimit, FromRequestParts, Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, header};
-use axum::middleware::{Next, from_fn_with_state};
+use axum::middleware::{Next, from_fn_with_state, map_response};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::{Extension, Json, Router};
 use mooseng_admin::action::Done;
+use mooseng_admin::error::{ErrorCode, ErrorReply};
 use mooseng_api::http::Peer;
 use mooseng_core::identity::Role;
 use std::sync::Arc;
@@ -63,11 +64,26 @@ pub(crate) fn router(console: &Arc<Console>) -> Router {
     let api =
         api.route_layer(from_fn_with_state(console.clone(), require_sign_in)).merge(login::public_routes());
     Router::new()
-        .nest("/api/v1", api)
+        .nest("/api/v1", api.layer(map_response(with_error_object)))
         .fallback(assets::serve)
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(from_fn_with_state(console.clone(), secure))
         .with_state(console.clone())
+}
+
+/// The router and its extractors refuse a request in plain text, or without a body.
+async fn with_error_object(response: Response) -> Response {
+    let is_json = response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/json");
+    if is_json || !response.status().is_client_error() {
+        return response;
+    }
+    let (mut parts, body) = response.into_parts();
+    let text = axum::body::to_bytes(body, BODY_BYTES_MAX).await.unwrap_or_default();
+    let line =
+        if text.is_empty() { parts.status.to_string() } else { String::from_utf8_lossy(&text).into_owned() };
+    parts.headers.remove(header::CONTENT_TYPE);
+    parts.headers.remove(header::CONTENT_LENGTH);
+    (parts, Json(ErrorReply::of(ErrorCode::Usage, line))).into_response()
 }
 
 async fn secure(

@@ -76,14 +76,12 @@ fn members(object: &mut Value) -> impl Iterator<Item = &mut Value> {
     object.as_object_mut().into_iter().flat_map(|object| object.values_mut())
 }
 
-/// A request that is not even JSON gets a line of plain text.
 fn with_errors(mut all: Value) -> Value {
     all["paths"]["/api/v1/login"]["post"]["security"] = Value::Array(Vec::new());
     for (status, meaning) in ERRORS {
         let reply = ResponseBuilder::new()
             .description(meaning)
-            .content(JSON, Content::new(Some(Ref::from_schema_name("ErrorReply"))))
-            .content("text/plain", Content::new(Some(String::schema())));
+            .content(JSON, Content::new(Some(Ref::from_schema_name("ErrorReply"))));
         all["components"]["responses"][status] = to_json(&reply.build());
     }
     for operation in members(&mut all["paths"]).flat_map(members) {
