@@ -12,7 +12,6 @@ mod tests;
 pub use disks::{DiskPressure, GroupTrash, is_deleting};
 pub use memory::{Candidates, for_memory};
 
-use mooseng_core::id::InodeId;
 use mooseng_meta_state::State;
 use mooseng_meta_state::trash::{TrashItem, TrashOwner, TrashQueue, TrashTotal};
 use std::cmp::Reverse;
@@ -20,8 +19,7 @@ use std::cmp::Reverse;
 /// The owners of each holder, and the sum of their weights. In both lists, the heaviest come first.
 fn holders(state: &State, weight: fn(TrashTotal) -> u64) -> Vec<(u64, Vec<(TrashOwner, TrashTotal)>)> {
     let owners = Vec::from_iter(state.trash.by_owner());
-    let by_holder =
-        owners.chunk_by(|(one, _), (next, _)| one.quota == next.quota && one.quota != InodeId::default());
+    let by_holder = owners.chunk_by(|(one, _), (next, _)| one.quota == next.quota && one.quota != 0);
     let mut holders = Vec::from_iter(by_holder.map(|owners| {
         let mut owners = owners.to_vec();
         owners.sort_by_key(|(_, total)| Reverse(weight(*total)));

@@ -27,8 +27,8 @@ const SLICE_BYTES: u64 = 4 << 20;
 /// Whom a record is charged to. A tenant may choose the user, but not the quota.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct TrashOwner {
-    /// The nearest directory with a quota over the removed name, or 0.
-    pub quota: InodeId,
+    /// The raw ID of the nearest directory with a quota over the removed name, or 0.
+    pub quota: u64,
     pub user: u32,
 }
 
@@ -95,7 +95,10 @@ impl Queued {
         let EntryKey { directory, cookie } = key;
         Self {
             slot: directory.slot(),
-            queue: TrashQueue { owner: TrashOwner { quota: name.quota, user: name.owner }, has_data: false },
+            queue: TrashQueue {
+                owner: TrashOwner { quota: name.quota.raw(), user: name.owner },
+                has_data: false,
+            },
             item: TrashItem { expiry: name.expiry, record: TrashKey::Name { directory, cookie } },
             total: TrashTotal { records: 1, ..TrashTotal::default() },
         }
@@ -103,7 +106,7 @@ impl Queued {
 
     fn inode(inode: InodeId, directory: InodeId, trashed: &TrashedInode) -> Self {
         let bytes = trashed.bytes.unwrap_or(0);
-        let owner = TrashOwner { quota: trashed.quota, user: trashed.owner };
+        let owner = TrashOwner { quota: trashed.quota.raw(), user: trashed.owner };
         Self {
             slot: inode.slot(),
             queue: TrashQueue { owner, has_data: bytes > 0 },
