@@ -83,8 +83,10 @@ fn stage(state: &mut State, id: MoveId, number: u64, edits: &[u8]) -> Result<u12
     let (mut reader, mut rest) = (Reader::new(&bytes), &bytes[..]);
     let staged = Arc::make_mut(&mut state.staged);
     while let Ok(edit) = RecordEdit::read(&mut reader) {
-        // An invalid edit changes nothing, so the source will find that the hashes differ.
-        let _ = staged.apply(&edit);
+        // The source must find that the hashes differ, also if an index lacks a record: no hash covers those.
+        if staged.apply(&edit).is_err() {
+            *staged = Default::default();
+        }
         rest = reader.remaining();
     }
     let hash = staged.summary().hash;

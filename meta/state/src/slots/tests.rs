@@ -6,7 +6,7 @@ use crate::fixtures::slots::{
     SESSION, begin, conclude, groups, log, move_slots, prepare, second_group, stage, write,
 };
 use crate::fixtures::{self, apply_next, with_file};
-use crate::{Departure, MoveOutcome, SliceState, check, image};
+use crate::{Departure, Field, MoveOutcome, SliceState, check, image};
 use bytes::Bytes;
 use mooseng_core::id::InodeId;
 use mooseng_core::level::Level;
@@ -52,6 +52,19 @@ fn a_change_after_the_last_piece_prevents_the_release() {
     let release = prepare(&mut source, &mut target, &[files[0].slot()].into());
     write(&mut source, files[0]);
     assert_eq!(log(&mut source, release), CONFLICT);
+}
+
+#[test]
+fn an_invalid_edit_of_an_index_prevents_the_release() {
+    let (mut source, mut target, files) = groups(1);
+    let slots = [files[0].slot()].into();
+    let id = begin(&mut source, &target, &slots);
+    log(&mut source, SlotCommand::Freeze(id));
+    let mut edits = fixtures::slots::edits(None, &source, &slots);
+    ((252_u8, files[0].slot()), (false, Bytes::from_static(b"?"))).write(&mut edits);
+    let hash = stage(&mut target, id, &edits);
+    assert_eq!(log(&mut source, SlotCommand::Release { id, hash, sessions: None }), CONFLICT);
+    assert_eq!(check(&target), Ok(()));
 }
 
 #[test]
