@@ -111,7 +111,7 @@ def test_an_error_has_the_code_of_its_cause(cluster):
     reader = f"--credential={cluster.credential('reader/carl')}"
     for line in "token ls", "file du /", "cluster confirm --yes":
         assert code(*line.split(), reader) == (1, "denied"), line
-    for line in "cluster session evict 999999", "disk maintenance 999 1m", "disk rm 999 --dry-run", "cluster group rm 9 --yes":
+    for line in "cluster session evict 999999", "disk maintenance 999 1m", "disk rm 999 --dry-run", "cluster group rm 9":
         assert code(*line.split()) == (1, "not_found"), line
     assert code("disk", "ok-to-stop", "1") == (3, "not_found")
     assert code("snapshot", "rm") == (2, "usage")
