@@ -153,9 +153,10 @@ def trash_of_many_users_evicts_neighbour():
         with user(BOB):
             for number in range(600):
                 (bob / str(number)).touch()
-        homes = {uid: directory(anna / str(uid), uid) for uid in range(2000, 2030)}
+        homes = {uid: anna / str(uid) for uid in range(2000, 2030)}
         for uid, home in homes.items():
             with user(uid):
+                os.mkdir(home)
                 write(home / "file", b"")
                 for name in "user.a", "user.b":
                     os.setxattr(home / "file", name, bytes(60_000))
