@@ -23,7 +23,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How often the mount checks the working directories in it.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ const PAGE_ENTRIES: usize = 1_000;
 /// Moves a directory in the kernel's tree if its name is outdated. The kernel asks for its attributes before it follows
 /// `..`. Fails with ESTALE if it has left the mounted directory.
 pub(super) async fn follow(
-    mount: &Subtree,
+    mount: &Arc<Subtree>,
     point: &Path,
     caller: &Caller,
     current: &Attr,
@@ -49,16 +49,9 @@ pub(super) async fn follow(
     if !is_named(mount, caller, entry.as_ref(), directory).await {
         match find_path(mount, caller, directory).await {
             Ok(Some(path)) => {
-                let path = point.join(path);
-                // The kernel gets the new name, but refuses the move, while any rename between directories runs.
-                let has_new_name = || mount.known().name_of(directory) != entry;
-                let attempts = async {
-                    while !look_up(&path, caller).await && has_new_name() {
-                        sleep(LOOKUP_PAUSE).await;
-                    }
-                };
-                if timeout(LOOKUP_TIMEOUT, attempts).await.is_err() && has_new_name() {
-                    mount.known().invalidate_name(directory);
+                // A slow lookup ends after this request, and the kernel may still refuse its move.
+                let moving = move_to(mount.clone(), point.join(path), caller.clone(), directory, entry);
+                if !matches!(timeout(LOOKUP_TIMEOUT, tokio::spawn(moving)).await, Ok(Ok(true))) {
                     return Ok(());
                 }
             }
@@ -70,6 +63,26 @@ pub(super) async fn follow(
     }
     mount.known().confirm_name(current);
     Ok(())
+}
+
+/// Returns false if the next request must try again.
+async fn move_to(
+    mount: Arc<Subtree>,
+    path: PathBuf,
+    caller: Caller,
+    directory: InodeId,
+    old: Option<Entry>,
+) -> bool {
+    let end = Instant::now() + LOOKUP_TIMEOUT;
+    // The kernel gets the new name, but refuses the move, while any rename between directories runs.
+    while !look_up(&path, &caller).await && mount.known().name_of(directory) != old {
+        if Instant::now() >= end {
+            mount.known().invalidate_name(directory);
+            return false;
+        }
+        sleep(LOOKUP_PAUSE).await;
+    }
+    true
 }
 
 /// Moves a directory that is in use, after a rename has failed to. So the program's next attempt succeeds.
@@ -200,7 +213,7 @@ pub(super) async fn follow_working_directories(
 
 /// Returns whether the kernel has the directory's name, and a recall will announce the next move.
 async fn follow_if_moved(
-    mount: &Subtree,
+    mount: &Arc<Subtree>,
     point: &Path,
     caller: &Caller,
     directory: InodeId,
