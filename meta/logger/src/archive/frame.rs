@@ -12,7 +12,7 @@ use mooseng_core::checksum::{crc32c, crc32c_of};
 use mooseng_core::codec::{Field, Reader};
 
 const MAGIC: &[u8; 8] = b"MOOSELOG";
-const VERSION: u32 = 6;
+const VERSION: u32 = 7;
 const FILE_HEADER_BYTES: usize = 12;
 const HEADER_BYTES: usize = 12;
 
