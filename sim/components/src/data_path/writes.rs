@@ -224,9 +224,18 @@ impl WriteTrial {
             .step(|| format!("write {length} bytes as {class} to {preferred:?} with {:?}", self.faults));
         let result = self.store.write_slice(slice.id, class.into(), slice.bytes.clone()).await;
         let took = self.driver.now().since(began);
-        let called: Servers = self.observe_calls().await.iter().map(|call| call.server).collect();
+        let calls = self.observe_calls().await;
+        let called: Servers = calls.iter().map(|call| call.server).collect();
         ensure!(called.is_subset(&with_space), "a full server is among {called:?}");
-        ensure!(took < WRITE_MAX * 2, "a write takes {took:?}");
+        // Each stored part begins the wait anew.
+        let stored =
+            calls.iter().filter(|call| self.peers.lock().parts.contains_key(&(call.server, call.part)));
+        let last_calls = BTreeMap::from_iter(stored.map(|call| (call.server, call.at)));
+        let marks = BTreeSet::from_iter(last_calls.into_values().chain([began, began + took]));
+        for (earlier, later) in marks.iter().zip(marks.iter().skip(1)) {
+            let waited = later.since(*earlier);
+            ensure!(waited < WRITE_MAX * 2, "a write stores no part for {waited:?}");
+        }
         let accepting = &preferred
             - &self.faulty(|fault| match fault.symptom {
                 Symptom::DelayMs(_) => false,
