@@ -71,9 +71,13 @@ impl FileStateMachine {
         backup_until.is_some() || snapshot.as_ref().is_some_and(|barrier| barrier.is_paused)
     }
 
-    /// Otherwise two barriers could each pause some groups, and wait for the others. Only a snapshot is retried.
+    /// A backup's barrier ends any pause. With a snapshot, each could pause some groups and wait for the others, and only
+    /// the snapshot is retried. The pause of a failed backup would fail the next one, whose entry would then pause again.
     pub(super) fn yield_to_backup(&mut self) {
-        self.barriers.snapshot.take_if(|_| self.proposals.iter().any(is_backup_barrier));
+        if self.proposals.iter().any(is_backup_barrier) {
+            self.barriers.snapshot = None;
+            self.barriers.backup_until = None;
+        }
     }
 
     /// Takes the next batch of proposals. A barrier is its last one, and begins the pause.
