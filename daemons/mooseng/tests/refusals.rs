@@ -578,6 +578,40 @@ fn no_exit_handler_runs() {
     }
 }
 
+/// An argument that is wrong for every cluster is wrong usage, and needs no server to say so.
+#[test]
+fn wrong_arguments_exit_with_2_without_a_cluster() {
+    for (line, phrase) in [
+        ("config ls repair.speed", "no setting `repair.speed`"),
+        ("config reset repair.speed", "no setting `repair.speed`"),
+        ("config set repair.speed 9MiB/s", "no setting `repair.speed`; use one of repair.rate, scrub.rate"),
+        ("config set repair.rate fast", "repair.rate: `fast` does not begin with a number; write a rate"),
+        ("config set repair.rate 1MiB/s", "would nearly stop repair; use 4MiB/s or more"),
+        ("config set repair.share 101", "repair.share: 101% is out of range; use 1% to 100%"),
+        ("config set repair.share half", "`half` is not a whole number; write a share"),
+        ("config set metadata.voters 4", "metadata.voters: 4 is not possible; use 3 or 5"),
+        ("class create cold copies=0", "copies"),
+        ("disk label 101 hdd", "follows the kind of a disk"),
+        ("disk bucket rm ssd", "follows the kind of a disk"),
+        ("export create no/name /", "name"),
+        ("region init no/name", "name"),
+    ] {
+        let line = format!("{line} --metadata 127.0.0.1:1 --timeout 300ms");
+        let (code, message) = refusal(&Vec::from_iter(line.split(' ')));
+        assert!(code == Some(2) && message.contains(phrase), "{line}: {code:?} {message}");
+    }
+}
+
+#[test]
+fn a_change_without_an_answer_exits_with_3() {
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = silent.local_addr().expect("an address");
+    let line = format!("config set repair.share 40% --yes --json --metadata {address} --timeout 300ms");
+    let output = run(&Vec::from_iter(line.split(' ')));
+    let reply: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    assert_eq!((output.status.code(), reply["error"]["code"].as_str()), (Some(3), Some("no_answer")));
+}
+
 #[test]
 fn unreachable_servers_are_reported() {
     let options = ["--metadata", "127.0.0.1:1", "--timeout", "300ms"];

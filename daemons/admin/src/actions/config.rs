@@ -38,7 +38,7 @@ pub struct ConfigLs {
 }
 
 pub(crate) async fn ls(admin: &Admin, options: ConfigLs) -> Result<Outcome<Settings>> {
-    list(admin, options.name.as_deref().map(Setting::named).transpose().map_err(AdminError::Other)?).await
+    list(admin, options.name.as_deref().map(Setting::named).transpose().map_err(AdminError::Usage)?).await
 }
 
 /// Change a setting
@@ -54,8 +54,8 @@ pub struct ConfigSet {
 }
 
 pub(crate) async fn set(admin: &Admin, options: ConfigSet) -> Result<Outcome<Settings>> {
-    let setting = Setting::named(&options.name).map_err(AdminError::Other)?;
-    change(admin, setting, Some(parse(setting, &options.value).map_err(AdminError::Other)?), options.consent)
+    let setting = Setting::named(&options.name).map_err(AdminError::Usage)?;
+    change(admin, setting, Some(parse(setting, &options.value).map_err(AdminError::Usage)?), options.consent)
         .await
 }
 
@@ -69,7 +69,7 @@ pub struct ConfigReset {
 }
 
 pub(crate) async fn reset(admin: &Admin, options: ConfigReset) -> Result<Outcome<Settings>> {
-    change(admin, Setting::named(&options.name).map_err(AdminError::Other)?, None, options.consent).await
+    change(admin, Setting::named(&options.name).map_err(AdminError::Usage)?, None, options.consent).await
 }
 
 /// By name: a number, a text, or null for the default.

@@ -46,6 +46,7 @@ pub struct ExportCreate {
 
 pub(crate) async fn create(admin: &Admin, command: ExportCreate) -> Result<Outcome<NewExport>> {
     let ExportCreate { name, path, options, broker } = command;
+    Principal::new(Role::Mount, &name).map_err(|error| AdminError::Usage(error.0))?;
     let (rule, classes) = parse_options(&options).map_err(AdminError::Usage)?;
     let names: Vec<&[u8]> = path.names().iter().map(|name| name.as_bytes()).collect();
     let path = Bytes::from([b"/", &names.join(&b'/')[..]].concat());

@@ -181,7 +181,7 @@ impl SubjectOptions {
             return Ok(Subject::Owner(owner));
         }
         let path =
-            self.path.ok_or_else(|| AdminError::Other("name a directory, --user or --group".to_owned()))?;
+            self.path.ok_or_else(|| AdminError::Usage("name a directory, --user or --group".to_owned()))?;
         Ok(Subject::Directory(namespace.find(&path).await?.inode, path))
     }
 }

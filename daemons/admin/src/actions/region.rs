@@ -10,7 +10,7 @@ use crate::regions::{Federation, Regions};
 use crate::value::{TokenText, parse_value};
 use crate::words::{escaped, human_duration, human_size, or_dash, table};
 use clap::Args;
-use mooseng_core::identity::Fingerprint;
+use mooseng_core::identity::{Fingerprint, Principal, Role};
 use mooseng_net::hosts::{from_hex, to_hex};
 use mooseng_volume::{FederationCommand, Order};
 use std::time::Duration;
@@ -45,6 +45,7 @@ pub(crate) async fn ls(admin: &Admin, _: RegionLs) -> Result<Outcome<Federation>
 #[derive(Args)]
 pub struct RegionInit {
     /// The name of the region
+    #[arg(value_parser = parse_name)]
     name: String,
 }
 
@@ -61,6 +62,7 @@ pub(crate) async fn init(admin: &Admin, options: RegionInit) -> Result<Outcome<D
 #[derive(Args)]
 pub struct RegionJoin {
     /// The name of this region
+    #[arg(value_parser = parse_name)]
     name: String,
     #[arg(help = TOKEN_HELP)]
     token: TokenText,
@@ -159,6 +161,10 @@ pub struct RegionToken {
 pub(crate) async fn token(admin: &Admin, options: RegionToken) -> Result<Outcome<Invitation>> {
     let token = admin.region().await?.operator.token(options.lifetime).await.map_err(failed)?;
     Ok(Invitation::outcome("in the other cluster", options.lifetime, token, "region join NAME -"))
+}
+
+fn parse_name(text: &str) -> Result<String, String> {
+    Principal::new(Role::Region, text).map(|_| text.to_owned()).map_err(|error| error.0)
 }
 
 fn parse_fingerprint(text: &str) -> Result<Fingerprint, &'static str> {

@@ -130,7 +130,7 @@ pub(super) fn command<A: Args>() -> Command {
 }
 
 pub(super) fn parse<A: FromArgMatches>(matches: &ArgMatches) -> Result<A, CliError> {
-    A::from_arg_matches(matches).map_err(|error| CliError::Other(error.to_string()))
+    A::from_arg_matches(matches).map_err(|error| CliError::Usage(error.to_string()))
 }
 
 /// Builds a client command with the subcommands `V`.

@@ -35,7 +35,7 @@ pub struct ClassCreate {
 
 pub(crate) async fn create(admin: &Admin, options: ClassCreate) -> Result<Outcome<Done>> {
     let ClassCreate { name, stages, since, key, force, consent } = &options;
-    let new = ClassDefinition::parse(name, stages, *since, key.as_deref()).map_err(AdminError::Other)?;
+    let new = ClassDefinition::parse(name, stages, *since, key.as_deref()).map_err(AdminError::Usage)?;
     let classes = admin.namespace().await?.classes().await?;
     let old = classes.0.values().find(|old| old.name == *name);
     if let Some(old) = old.filter(|old| **old != new) {

@@ -14,7 +14,7 @@ use mooseng_net::proto::drain::{DrainClient, SetLabelsRequest};
 #[derive(Args)]
 struct LabelOptions {
     /// Such as `fast`; without one, the labels are shown
-    #[arg(value_name = "LABEL")]
+    #[arg(value_name = "LABEL", value_parser = own_label)]
     labels: Vec<Label>,
     /// Remove these labels; repair then moves the parts that belong into their pools
     #[arg(long, requires = "labels")]
@@ -47,17 +47,19 @@ pub(crate) async fn of_disk(admin: &Admin, command: DiskLabel) -> Result<Outcome
     execute(admin, &Subject::Disk(command.disk), &command.options).await
 }
 
+/// Parses a label that an operator may give.
+pub fn own_label(text: &str) -> Result<Label, String> {
+    let label = text.parse::<Label>().map_err(|error| error.to_string())?;
+    let line = "follows the kind of a disk; set `kind` in its settings, or choose another label";
+    if label.is_automatic() { Err(format!("`{label}` {line}")) } else { Ok(label) }
+}
+
 async fn execute(admin: &Admin, subject: &Subject, options: &LabelOptions) -> Result<Outcome<Done>> {
     let leader = &mut admin.leader();
     let node = resolve(leader, subject).await?;
     let report = leader.report().await?;
-    for label in &options.labels {
-        if label.is_automatic() {
-            return Err(AdminError::Other(format!(
-                "label: `{label}` follows the kind of a disk; set `kind` in its settings, or choose another label"
-            )));
-        }
-        if options.remove {
+    if options.remove {
+        for label in &options.labels {
             check_removal(&report, &node.chunk_servers(), *label).map_err(AdminError::Other)?;
         }
     }

@@ -40,6 +40,7 @@ const SECRET_BYTES_MAX: u64 = 64 << 10;
 #[derive(Args)]
 pub(in crate::cli) struct BucketOptions {
     /// The name by which a stage chooses the bucket, as in on=LABEL
+    #[arg(value_parser = mooseng_admin::actions::host::label::own_label)]
     label: Label,
     /// As for `host join`
     #[arg(long, value_name = "DIRECTORY", value_hint = ValueHint::DirPath)]
@@ -200,9 +201,7 @@ async fn claim(
     let failure = |why: String| CliError::Other(format!("{}: {}", options.url, escaped(&why)));
     let late = |_| failure("it does not answer; check the endpoint and the network".to_owned());
     let report = target.leader.report().await?;
-    if label.is_automatic()
-        || report.chunk_servers.iter().flat_map(label_names).any(|name| name == label.as_str())
-    {
+    if report.chunk_servers.iter().flat_map(label_names).any(|name| name == label.as_str()) {
         return Err(CliError::Other(format!("label: {label} is a label of disks; choose another")));
     }
     let found = match tokio::time::timeout(WAIT_MAX, BucketIdentity::read(bucket)).await.map_err(late)? {

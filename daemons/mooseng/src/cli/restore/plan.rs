@@ -31,6 +31,7 @@ pub(in crate::cli) fn with_options(command: Command) -> Command {
     let files = Arg::new("file").value_name("FILE").num_args(1..).value_parser(value_parser!(PathBuf));
     let groups = Arg::new("groups").long("raft-groups").value_name("NUMBER").value_parser(value_parser!(u16));
     let revoke = Arg::new("revoke").long("revoke").value_name("CREDENTIAL").action(ArgAction::Append);
+    let revoke = revoke.value_parser(str::parse::<Principal>);
     command
         .arg(files.help(
             "Files of `mooseng backup create` or `mooseng cluster recover --save`; the newest copies are used",
@@ -74,11 +75,10 @@ pub(in crate::cli) fn build(
             count(plan.missing_slots as u64, "slot")
         )));
     }
-    for name in matches.get_many::<String>("revoke").into_iter().flatten() {
-        let refused = |why: String| CliError::Other(format!("revoke {}: {why}", escaped(name)));
-        let principal = name.parse::<Principal>().map_err(|error| refused(error.to_string()))?;
-        let revoked = hosts::execute(&mut plan.states[0], now, &HostCommand::Revoke { principal });
-        revoked.map_err(|refusal| refused(refusal.to_string()))?;
+    for principal in matches.get_many::<Principal>("revoke").into_iter().flatten() {
+        let command = HostCommand::Revoke { principal: principal.clone() };
+        let revoked = hosts::execute(&mut plan.states[0], now, &command);
+        revoked.map_err(|refusal| CliError::Other(format!("revoke {principal}: {refusal}")))?;
     }
     if let Err(why) = plan.states.iter().try_for_each(check) {
         mooseng_machine::stderr::log(format_args!(

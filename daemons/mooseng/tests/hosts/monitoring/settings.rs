@@ -7,23 +7,7 @@ use serde_json::json;
 #[test]
 fn a_setting_reaches_running_and_restarted_chunk_servers_until_it_is_reset() {
     let mut cluster = Watched::start(&[1, 101, 102], "1d");
-    for (arguments, phrase) in [
-        (
-            ["config", "set", "repair.speed", "9MiB/s"],
-            "no setting `repair.speed`; use one of repair.rate, scrub.rate",
-        ),
-        (
-            ["config", "set", "repair.rate", "fast"],
-            "repair.rate: `fast` does not begin with a number; write a rate",
-        ),
-        (["config", "set", "repair.rate", "1MiB/s"], "would nearly stop repair; use 4MiB/s or more"),
-        (["config", "set", "repair.share", "101"], "repair.share: 101% is out of range; use 1% to 100%"),
-        (["config", "set", "repair.share", "half"], "`half` is not a whole number; write a share"),
-        (["config", "set", "workers.label", "safe"], "no disk has the label `safe`"),
-        (["config", "set", "metadata.voters", "4"], "metadata.voters: 4 is not possible; use 3 or 5"),
-    ] {
-        cluster.expect_refusal(&arguments, phrase);
-    }
+    cluster.expect_refusal(&["config", "set", "workers.label", "safe"], "no disk has the label `safe`");
     assert_eq!(
         cluster.json(&["config", "ls"]),
         json!({ "repair.rate": null, "scrub.rate": null, "repair.share": null, "metadata.voters": null,
@@ -33,7 +17,6 @@ fn a_setting_reaches_running_and_restarted_chunk_servers_until_it_is_reset() {
     assert!(stdout(cluster.run(&["disk", "label", "101", "safe", "a"])).ends_with(", a, safe\n"));
     assert_eq!(cluster.json(&["config", "set", "workers.label", "safe"]), json!({ "workers.label": "safe" }));
     cluster.expect_refusal(&["disk", "label", "101", "safe", "--remove"], "no worker would be left");
-    cluster.expect_refusal(&["disk", "label", "101", "hdd"], "follows the kind of a disk");
     stdout(cluster.run(&["config", "reset", "workers.label"]));
     assert!(stdout(cluster.run(&["disk", "label", "101", "safe", "--remove"])).ends_with(", a\n"));
 
