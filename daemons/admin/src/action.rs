@@ -67,6 +67,7 @@ pub struct DryRun {
 /// A list of any length. A command prints each item at once, and the REST API returns the first ones.
 #[derive(Serialize, ToSchema)]
 pub struct Stream<T> {
+    #[schema(inline)]
     items: Vec<T>,
     /// If false, the list has ended early.
     pub(crate) complete: bool,

@@ -1,8 +1,7 @@
 //! Describes the kind, the labels and the condition of a disk in the leader's report.
 
-use mooseng_core::calendar::utc;
+use crate::timestamp::Timestamp;
 use mooseng_core::label::{DiskKind, Labels};
-use mooseng_core::time::WallTime;
 use mooseng_net::proto::admin::ChunkServerHealth;
 use mooseng_net::proto::cluster::DiskState;
 use mooseng_net::proto::hosts::HostStatus;
@@ -50,9 +49,8 @@ pub fn unscrubbed_since_seconds(disk: &ChunkServerHealth) -> Option<u64> {
     scrub_ended_seconds(disk).or((began > 0).then_some(began))
 }
 
-pub fn scrub_ended(disk: &ChunkServerHealth) -> Option<String> {
-    scrub_ended_seconds(disk)
-        .map(|seconds| utc(WallTime(seconds.cast_signed().saturating_mul(1_000_000_000))))
+pub fn scrub_ended(disk: &ChunkServerHealth) -> Option<Timestamp> {
+    scrub_ended_seconds(disk).map(|seconds| Timestamp(seconds.cast_signed().saturating_mul(1_000)))
 }
 
 pub(crate) fn has_disk(host: &HostStatus, server: u64) -> bool {

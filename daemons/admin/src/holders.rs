@@ -77,9 +77,9 @@ impl ListedHolding {
             lock: holding.lock.as_ref().map(|lock| HeldLock {
                 call: lock_call(lock),
                 exclusive: lock.exclusive,
-                first: lock.first,
-                last: last_byte(lock),
-                process: lock.pid,
+                first_byte: lock.first,
+                last_byte: last_byte(lock),
+                pid: lock.pid,
             }),
             inode: holding.inode.to_string(),
             path: paths.and_then(|paths| paths.first()).map(|path| path_text(path)),
@@ -150,7 +150,7 @@ pub struct ListedHolding {
 pub struct HeldLock {
     call: &'static str,
     exclusive: bool,
-    first: u64,
-    last: Option<u64>,
-    process: u32,
+    first_byte: u64,
+    last_byte: Option<u64>,
+    pid: u32,
 }

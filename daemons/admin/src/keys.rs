@@ -1,11 +1,10 @@
 //! Which data are encrypted under which key, and which servers cannot open the keys. Pure.
 
 use crate::survey::Survey;
+use crate::timestamp::Timestamp;
 use crate::words::{count, human_size};
-use mooseng_core::calendar::utc;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::key::SliceSecret;
-use mooseng_core::time::WallTime;
 use mooseng_net::proto::keys::{KeyReport, KeyUse, KeyVersionStatus};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -82,7 +81,7 @@ impl Keys {
         let versions = report.versions.iter().map(|status| ListedKey {
             key: status.name.clone(),
             version: status.version,
-            created: utc(WallTime(status.created)),
+            created: Timestamp::from_nanos(status.created),
             state: state_name(status),
             used: amounts(status.used),
         });
@@ -98,7 +97,7 @@ impl Keys {
 pub struct ListedKey {
     key: String,
     version: u32,
-    created: String,
+    created: Timestamp,
     state: &'static str,
     used: Option<KeyAmounts>,
 }

@@ -29,6 +29,7 @@ pub mod regions;
 pub mod status;
 pub mod stop;
 pub mod survey;
+pub mod timestamp;
 pub mod tolerance;
 pub mod trash;
 pub mod value;

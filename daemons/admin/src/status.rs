@@ -13,12 +13,11 @@ use crate::pools::PoolUse;
 use crate::rebalance::RebalanceProgress;
 use crate::regions::Federation;
 use crate::survey::{MetaReplies, Survey};
+use crate::timestamp::Timestamp;
 use crate::tolerance::Tolerances;
 use crate::verdict::Verdict;
 use crate::words::{liveness_name, present};
 use crate::{buckets, classes, disks, history, metaloggers, pools};
-use mooseng_core::calendar::utc;
-use mooseng_core::time::WallTime;
 use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport};
 use mooseng_net::proto::cluster::{DiskSpaceLevel, GroupStatus};
 use mooseng_net::proto::raft::ReplicaState;
@@ -137,8 +136,8 @@ impl SliceTotals {
 
 #[derive(Clone, Serialize, ToSchema)]
 pub struct LastBackup {
-    index: Option<u64>,
-    time: Option<String>,
+    number: Option<u64>,
+    time: Option<Timestamp>,
     age_ms: Option<u64>,
     running: bool,
     count: u32,
@@ -154,8 +153,8 @@ impl LastBackup {
         let backup = report.backup.as_ref()?;
         let exists = backup.index != 0;
         Some(Self {
-            index: exists.then_some(backup.index),
-            time: exists.then(|| utc(WallTime(backup.time))),
+            number: exists.then_some(backup.index),
+            time: exists.then(|| Timestamp::from_nanos(backup.time)),
             age_ms: exists.then_some(backup.age_ms),
             running: backup.running || backup.unfinished,
             count: backup.count,
@@ -271,14 +270,14 @@ pub struct ChunkServer {
     trouble: Option<&'static str>,
     fault: Option<String>,
     opened_percent: Option<u32>,
-    scrub_ended: Option<String>,
+    scrub_ended: Option<Timestamp>,
     liveness: &'static str,
     draining: bool,
     drain: Option<DrainLeft>,
     maintenance_ms_left: Option<u64>,
     disk_bytes: u64,
     disk_free_bytes: u64,
-    disk: Option<String>,
+    file_system: Option<String>,
     /// Why it has not answered. The keys below are then null.
     error: Option<String>,
     cluster: Option<String>,
@@ -316,7 +315,7 @@ impl ChunkServer {
             maintenance_ms_left: status.maintenance_ms_left,
             disk_bytes: status.total,
             disk_free_bytes: status.free,
-            disk: (status.disk != 0).then(|| format!("{:016x}", status.disk)),
+            file_system: (status.disk != 0).then(|| format!("{:016x}", status.disk)),
             error: asked.and_then(|asked| asked.as_ref().err()).map(ToString::to_string),
             cluster: reply.map(|reply| reply.cluster.to_string()),
             build: reply.map(|reply| reply.build.clone()),

@@ -4,6 +4,7 @@ use crate::console::Console;
 use crate::forecast::{PoolSpace, Space};
 use mooseng_admin::pools::{PoolUse, pools};
 use mooseng_admin::survey::{Survey, Surveyor};
+use mooseng_admin::timestamp::Timestamp;
 use mooseng_admin::verdict::{Level, Verdict};
 use mooseng_core::time::Instant;
 use mooseng_net::proto::admin::{
@@ -74,7 +75,7 @@ impl ClusterView {
 
     pub(crate) fn space(&self) -> Option<Space> {
         let mut space =
-            Space { time: self.report_ms / 1_000, data_bytes: self.report.bytes, ..Space::default() };
+            Space { time: Timestamp(self.report_ms), data_bytes: self.report.bytes, ..Space::default() };
         for (label, PoolUse { used_bytes, total_bytes, .. }) in pools(&self.report) {
             match label {
                 Some(label) => {

@@ -12,6 +12,7 @@ use crate::service::TelemetryService;
 use crate::sign_in::SignIns;
 use crate::store::Store;
 use crate::views::Snapshot;
+use mooseng_admin::timestamp::Timestamp;
 use mooseng_api::http::{Https, Limits, serve_router};
 use mooseng_core::env::{Address, Listener, Net};
 use mooseng_core::identity::{Credential, IdentityError};
@@ -138,7 +139,7 @@ impl Console {
     /// Readers see the message, so it must name no file.
     pub(crate) fn note(&self, source: &str, level: &str, kind: &str, message: &str) {
         self.processes.lock().note(Event {
-            time_ms: self.now_ms(),
+            time: Timestamp(self.now_ms()),
             source: source.to_owned(),
             level: level.to_owned(),
             kind: kind.to_owned(),

@@ -2,6 +2,7 @@
 
 use crate::error::{ConsoleError, Result};
 use mooseng_admin::buckets;
+use mooseng_admin::timestamp::Timestamp;
 use mooseng_core::class::{Classes, FileClass, StorageClass};
 use mooseng_net::proto::admin::{HistoryReport, LeaderReport};
 use serde::{Deserialize, Serialize};
@@ -16,15 +17,13 @@ const FORECAST_DAYS_MAX: f64 = 3_650.0;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Space {
-    /// Seconds since 1970.
-    pub time: i64,
+    pub time: Timestamp,
     /// Of the chunk servers' disks, including what other programs store there.
     pub used_bytes: u64,
     pub total_bytes: u64,
     /// The slices, without redundancy.
     pub data_bytes: u64,
     /// The disks with each label.
-    #[serde(default)]
     pub pools: BTreeMap<String, PoolSpace>,
 }
 
@@ -41,7 +40,7 @@ pub struct PoolForecast {
     pub used_bytes: u64,
     pub total_bytes: u64,
     pub growth_bytes_per_day: Option<f64>,
-    pub full_at: Option<i64>,
+    pub full_at: Option<Timestamp>,
 }
 
 /// What the trash, snapshots and backups keep. The bytes are without redundancy.
@@ -53,16 +52,15 @@ pub struct Kept {
     pub snapshot_bytes: u64,
     pub schedules: u64,
     /// What only backups and restore points hold.
-    #[serde(default)]
-    pub backup_bytes: u64,
+    pub held_bytes: u64,
 }
 
 impl Kept {
     pub(crate) fn of(report: &LeaderReport) -> Option<Self> {
         let HistoryReport { trash_files, trash_bytes, snapshots, snapshot_bytes, schedules, .. } =
             mooseng_admin::history::totals(report)?;
-        let backup_bytes = report.backup.unwrap_or_default().held_bytes;
-        Some(Self { trash_files, trash_bytes, snapshots, snapshot_bytes, schedules, backup_bytes })
+        let held_bytes = report.backup.unwrap_or_default().held_bytes;
+        Some(Self { trash_files, trash_bytes, snapshots, snapshot_bytes, schedules, held_bytes })
     }
 }
 
@@ -70,7 +68,7 @@ impl Kept {
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Spared {
     /// The bytes in each bucket, by its label.
-    pub buckets: BTreeMap<String, u64>,
+    pub bucket_bytes: BTreeMap<String, u64>,
     /// Without redundancy.
     pub compression_saves_bytes: u64,
 }
@@ -79,7 +77,9 @@ impl Spared {
     pub(crate) fn of(report: &LeaderReport) -> Option<Self> {
         let saved = report.formats.iter().map(|usage| usage.plain_bytes.saturating_sub(usage.stored_bytes));
         report.silent_groups.is_empty().then(|| Self {
-            buckets: buckets::shown(report).map(|bucket| (buckets::name(bucket), bucket.bytes)).collect(),
+            bucket_bytes: buckets::shown(report)
+                .map(|bucket| (buckets::name(bucket), bucket.bytes))
+                .collect(),
             compression_saves_bytes: saved.fold(0, u64::saturating_add),
         })
     }
@@ -100,10 +100,10 @@ pub struct Capacity {
     pub history: Vec<Space>,
     /// Null with less than a week of history.
     pub growth_bytes_per_day: Option<f64>,
-    /// Seconds since 1970. Null if the growth is unknown, or the space lasts for over ten years.
-    pub full_at: Option<i64>,
+    /// Null if the growth is unknown, or the space lasts for over ten years.
+    pub full_at: Option<Timestamp>,
     /// The same, under the plan.
-    pub planned_full_at: Option<i64>,
+    pub planned_full_at: Option<Timestamp>,
     /// Null while a group does not answer.
     pub kept: Option<Kept>,
     /// Null while a group does not answer.
@@ -112,7 +112,7 @@ pub struct Capacity {
 }
 
 fn days_between(earlier: &Space, later: &Space) -> f64 {
-    (later.time as f64 - earlier.time as f64) / DAY_SECONDS as f64
+    (later.time.seconds() - earlier.time.seconds()) as f64 / DAY_SECONDS as f64
 }
 
 /// The median growth between samples that lie a week apart. Neither a weekend nor a short outage changes it.
@@ -136,12 +136,12 @@ fn final_redundancy(classes: &Classes, class: FileClass) -> Option<StorageClass>
         .or_else(|| classes.definition(class)?.stages.iter().rev().find_map(|stage| stage.redundancy))
 }
 
-fn full_at(history: &[Space], growth: Option<f64>, added: u64) -> Option<i64> {
+fn full_at(history: &[Space], growth: Option<f64>, added: u64) -> Option<Timestamp> {
     let now = history.last()?;
     let days = now.total_bytes.saturating_add(added).saturating_sub(now.used_bytes) as f64 / growth?;
     (0.0..FORECAST_DAYS_MAX)
         .contains(&days)
-        .then(|| now.time.saturating_add((days * DAY_SECONDS as f64) as i64))
+        .then(|| Timestamp(now.time.0 + (days * DAY_SECONDS as f64) as i64 * 1_000))
 }
 
 fn forecast_pool(history: &[Space], label: &str, now: PoolSpace) -> PoolForecast {
@@ -186,10 +186,14 @@ mod tests {
     use mooseng_net::proto::admin::FormatUsage;
     use mooseng_net::proto::buckets::BucketHealth;
 
+    fn midnight(day: u64) -> Timestamp {
+        Timestamp(day as i64 * DAY_SECONDS * 1_000)
+    }
+
     /// Two copies of 10 more bytes each day, on 1,000 bytes.
     fn history(days: u64) -> Vec<Space> {
         let space = |day| Space {
-            time: day as i64 * DAY_SECONDS,
+            time: midnight(day),
             used_bytes: day * 20,
             total_bytes: 1_000,
             data_bytes: day * 10,
@@ -204,8 +208,8 @@ mod tests {
         history[19].used_bytes = 0;
         let plan = CapacityPlan { add_bytes: Some(300), class: Some("ec=4+2".into()) };
         let capacity = forecast(history, &plan, &Classes::default()).unwrap();
-        assert_eq!(capacity.pools[0].full_at, Some(30 * DAY_SECONDS));
-        assert_eq!([capacity.full_at, capacity.planned_full_at], [50, 80].map(|day| Some(day * DAY_SECONDS)));
+        assert_eq!(capacity.pools[0].full_at, Some(midnight(30)));
+        assert_eq!([capacity.full_at, capacity.planned_full_at], [50, 80].map(|day| Some(midnight(day))));
     }
 
     #[test]
@@ -217,7 +221,7 @@ mod tests {
             ..Default::default()
         };
         let spared = Spared::of(&report).unwrap();
-        assert_eq!((spared.buckets["cloud"], spared.compression_saves_bytes), (7, 70));
+        assert_eq!((spared.bucket_bytes["cloud"], spared.compression_saves_bytes), (7, 70));
         report.silent_groups.push(2);
         assert!(Spared::of(&report).is_none());
     }

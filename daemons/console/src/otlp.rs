@@ -97,7 +97,7 @@ fn attributes(pairs: &[(&str, &str)]) -> Vec<KeyValue> {
 fn spans_of(trace: &Trace, rng: &mut impl Rng) -> ResourceSpans {
     let id = |text: &str| from_hex::<16>(text).unwrap_or_default().to_vec();
     let mut span = |name: &str, offset_ns: u64, duration_ns: u64| {
-        let start = (trace.start_ms.max(0) as u64 * 1_000_000).saturating_add(offset_ns);
+        let start = (trace.started.0.max(0) as u64 * 1_000_000).saturating_add(offset_ns);
         Span {
             trace_id: id(&trace.id),
             span_id: random_bytes::<8>(rng).to_vec(),

@@ -6,6 +6,7 @@
 
 use crate::records::{Event, Origin, Trace, label, role_of};
 use crate::usage::{Load, Usage};
+use mooseng_admin::timestamp::Timestamp;
 use mooseng_core::id::SLOTS;
 use mooseng_core::identity::{Principal, Role};
 use mooseng_net::proto::telemetry::TelemetryReport;
@@ -44,12 +45,12 @@ pub(crate) struct Process {
     pub(crate) host: String,
     pub(crate) pid: u32,
     pub(crate) build: String,
-    pub(crate) started_ms: i64,
-    pub(crate) certificate_end_ms: i64,
+    pub(crate) started: Timestamp,
+    pub(crate) certificate_expires: Timestamp,
     #[serde(skip)]
     pub(crate) session: u64,
-    /// Seconds to each of its most distant peers and back.
-    pub(crate) round_trips: BTreeMap<String, f32>,
+    /// To each of its most distant peers and back.
+    pub(crate) round_trips_seconds: BTreeMap<String, f32>,
     /// During the last 10 s.
     pub(crate) load: Load,
 }
@@ -190,7 +191,7 @@ impl Processes {
             }
         }
         let reporter = self.reporters.entry(source.clone()).or_default();
-        let mut known = take(&mut reporter.process.round_trips);
+        let mut known = take(&mut reporter.process.round_trips_seconds);
         known.extend(report.round_trips.iter().map(|trip| (label(&trip.peer), trip.time_ns as f32 / 1e9)));
         let mut round_trips = Vec::from_iter(known);
         round_trips.sort_by(|one, other| other.1.total_cmp(&one.1));
@@ -200,10 +201,10 @@ impl Processes {
             host,
             pid: sender.pid,
             build: label(&sender.build),
-            started_ms: sender.started / 1_000_000,
-            certificate_end_ms: sender.certificate_end / 1_000_000,
+            started: Timestamp::from_nanos(sender.started),
+            certificate_expires: Timestamp::from_nanos(sender.certificate_end),
             session: sender.session,
-            round_trips: round_trips.into_iter().take(ROUND_TRIPS_MAX).collect(),
+            round_trips_seconds: round_trips.into_iter().take(ROUND_TRIPS_MAX).collect(),
             load: Load::default(),
         };
         reporter.silent_seconds = 0.0;
@@ -319,7 +320,7 @@ pub(crate) mod tests {
         let mut processes = Processes::default();
         (0..3).for_each(|_| processes.receive(&"chunk/7".parse().unwrap(), &report(1, 10, 1), 0));
         let loads: Vec<_> = (0..20).filter_map(|time| load_in(&processes.tick(time, 1.0), "chunk")).collect();
-        assert_eq!(loads.iter().map(|load| load.reads).sum::<f32>(), 30.0);
+        assert_eq!(loads.iter().map(|load| load.reads_per_second).sum::<f32>(), 30.0);
         assert_eq!(Vec::from_iter(loads.iter().map(|load| load.cores)), [0.5; 15]);
     }
 
@@ -328,7 +329,7 @@ pub(crate) mod tests {
         let mut processes = Processes::default();
         (1..=100).for_each(|id| processes.receive(&"mount/a".parse().unwrap(), &report(id, id, 1), 0));
         let batch = processes.tick(0, 1.0);
-        assert_eq!(load_in(&batch, "mount").unwrap().operations, 5_050.0);
+        assert_eq!(load_in(&batch, "mount").unwrap().operations_per_second, 5_050.0);
         assert!(
             load_in(&batch, "mount/a/00000033").is_some() && load_in(&batch, "mount/a/00000032").is_none()
         );

@@ -1,5 +1,6 @@
 //! Events and slow calls, as the console keeps and serves them. Pure. A mount may be hostile, so all sizes are limited.
 
+use mooseng_admin::timestamp::Timestamp;
 use mooseng_net::hosts::to_hex;
 use mooseng_net::proto::telemetry::{EventLevel, ReportedEvent, SlowCall};
 use serde::{Deserialize, Serialize};
@@ -26,30 +27,31 @@ pub(crate) fn label(text: &str) -> String {
 /// A state change.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Event {
-    /// Grows with each event that this console stores.
-    pub id: i64,
-    pub time_ms: i64,
+    /// In decimal. It grows with each event that this console stores.
+    pub id: String,
+    pub time: Timestamp,
     /// The process, such as `chunk/104`, or the user.
     pub source: String,
     /// `error`, `warning` or `info`.
     pub level: String,
     pub kind: String,
-    pub fields: BTreeMap<String, u64>,
+    /// In decimal, because some are IDs of 64 bits.
+    pub fields: BTreeMap<String, String>,
     pub message: String,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct EventFilter {
-    /// Seconds since 1970.
-    pub from: Option<u32>,
-    pub to: Option<u32>,
+    pub since: Option<Timestamp>,
+    pub until: Option<Timestamp>,
     /// Return the first events after this ID, instead of the last of all.
     pub after: Option<i64>,
     /// Return only events before this ID.
     pub before: Option<i64>,
     /// Only warnings and errors.
     pub trouble: Option<bool>,
+    /// Such as `console_action`, for what users have done through this console.
     pub kind: Option<String>,
     /// A part of the source or the message.
     pub text: Option<String>,
@@ -66,7 +68,7 @@ pub struct Trace {
     pub operation: String,
     /// In decimal. Many JSON parsers cannot represent 64 bits.
     pub inode: Option<String>,
-    pub start_ms: i64,
+    pub started: Timestamp,
     pub duration_ns: u64,
     /// It had not ended at the last report.
     pub hanging: bool,
@@ -91,9 +93,8 @@ pub struct Stage {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct TraceFilter {
-    /// Seconds since 1970.
-    pub from: Option<u32>,
-    pub to: Option<u32>,
+    pub since: Option<Timestamp>,
+    pub until: Option<Timestamp>,
     /// A role or a process, such as `chunk` or `chunk/104`; by default `mount`.
     pub source: Option<String>,
     pub operation: Option<String>,
@@ -112,8 +113,8 @@ pub(crate) struct Origin<'a> {
 
 impl Origin<'_> {
     /// Converts to the console's clock, so that a wrong clock misplaces nothing.
-    fn time_ms(&self, time_ns: i64) -> i64 {
-        self.received_ms - self.sent_ns.saturating_sub(time_ns).max(0) / 1_000_000
+    fn time(&self, time_ns: i64) -> Timestamp {
+        Timestamp(self.received_ms - self.sent_ns.saturating_sub(time_ns).max(0) / 1_000_000)
     }
 
     pub(crate) fn event(&self, event: &ReportedEvent) -> Event {
@@ -122,13 +123,14 @@ impl Origin<'_> {
             EventLevel::Warning => "warning",
             _ => "info",
         };
+        let fields = event.fields.iter().take(FIELDS_MAX).map(|(name, raw)| (label(name), raw.to_string()));
         Event {
-            id: 0,
-            time_ms: self.time_ms(event.time),
+            id: String::new(),
+            time: self.time(event.time),
             source: self.source.to_owned(),
             level: level.to_owned(),
             kind: if event.kind == ACTION { "other".to_owned() } else { label(&event.kind) },
-            fields: event.fields.iter().take(FIELDS_MAX).map(|(name, value)| (label(name), *value)).collect(),
+            fields: fields.collect(),
             message: cut(
                 spelled_out(self.source, &event.message).as_deref().unwrap_or(&event.message),
                 MESSAGE_BYTES_MAX,
@@ -155,7 +157,7 @@ impl Origin<'_> {
             host: self.host.to_owned(),
             operation: label(&call.operation),
             inode: (call.inode != 0).then(|| call.inode.to_string()),
-            start_ms: self.time_ms(call.start),
+            started: self.time(call.start),
             duration_ns: call.duration_ns,
             hanging: call.hanging,
             served: false,

@@ -1,6 +1,16 @@
 //! The routes, in circles: for anyone, for all who are signed in, for readers, for auditors, and for operators. The
 //! circle's layer checks the caller before a handler reads the request.
 
+/// Declares a reply that is one list, with its key.
+macro_rules! list {
+    ($reply:ident, $key:ident: $item:ident) => {
+        #[derive(serde::Serialize, utoipa::ToSchema)]
+        struct $reply {
+            $key: Vec<$item>,
+        }
+    };
+}
+
 mod actions;
 mod assets;
 mod audit_log;

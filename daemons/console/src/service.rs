@@ -7,8 +7,9 @@ use crate::forecast::CapacityPlan;
 use crate::records::{EventFilter, TraceFilter};
 use crate::usage::Load;
 use crate::views::Snapshot;
+use crate::views::sessions::ClientSession;
 use mooseng_admin::action::to_json;
-
+use mooseng_admin::words::or_dash;
 use mooseng_net::proto::telemetry::{
     ConsoleAnswer, ConsoleQuestion, Telemetry, TelemetryReply, TelemetryReport,
 };
@@ -53,10 +54,10 @@ pub struct TopRow {
 
 pub(crate) fn top(snapshot: &Snapshot) -> Top {
     let mounts = snapshot.sessions.iter().filter(|session| session.process.is_some());
-    let clients = mounts.map(|session| TopRow {
-        name: session.session.clone(),
-        detail: format!("{}:{}", session.host, session.mount_point),
-        load: session.process.as_ref().map(|process| process.load),
+    let clients = mounts.map(|ClientSession { listed, process }| TopRow {
+        name: listed.session.clone(),
+        detail: format!("{}:{}", or_dash(listed.host.as_ref()), or_dash(listed.mount_point.as_ref())),
+        load: process.as_ref().map(|process| process.load),
     });
     let mut servers = Vec::from_iter(&snapshot.servers);
     servers.sort_by_key(|server| {

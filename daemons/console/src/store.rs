@@ -10,8 +10,8 @@ use crate::processes::Batch;
 use crate::records::{Event, EventFilter, Trace, TraceFilter, role_of};
 use crate::usage::Usage;
 use mooseng_admin::action::to_json;
+use mooseng_admin::timestamp::Timestamp;
 use retention::TIERS;
-
 use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous};
 use sqlx::{QueryBuilder, Sqlite, SqliteConnection, SqlitePool, query, query_as, query_scalar};
 use std::collections::BTreeMap;
@@ -72,7 +72,7 @@ impl Store {
         insert_samples(&mut transaction, 1, batch.time, &batch.samples).await?;
         for event in &batch.events {
             query("INSERT INTO event (time_ms, role, json) VALUES (?, ?, ?)")
-                .bind(event.time_ms)
+                .bind(event.time.0)
                 .bind(role_of(&event.source))
                 .bind(to_json(&event).to_string())
                 .execute(&mut *transaction)
@@ -97,7 +97,7 @@ impl Store {
     }
 
     pub(crate) async fn write_space(&self, space: Space) -> Result<()> {
-        let replace = query("REPLACE INTO space VALUES (?, ?)").bind(space.time / 3_600);
+        let replace = query("REPLACE INTO space VALUES (?, ?)").bind(space.time.seconds() / 3_600);
         replace.bind(to_json(&space).to_string()).execute(&self.pool).await?;
         Ok(())
     }
@@ -155,10 +155,9 @@ impl Store {
     /// Oldest first.
     pub(crate) async fn events(&self, filter: &EventFilter) -> Result<Vec<Event>> {
         let mut select = QueryBuilder::<Sqlite>::new("SELECT id, json FROM event WHERE true");
-        let millis = |seconds: Option<u32>| seconds.map(|seconds| i64::from(seconds) * 1_000);
         for (condition, bound) in [
-            (" AND time_ms >= ", millis(filter.from)),
-            (" AND time_ms < ", millis(filter.to)),
+            (" AND time_ms >= ", filter.since.map(|time| time.0)),
+            (" AND time_ms < ", filter.until.map(|time| time.0)),
             (" AND id > ", filter.after),
             (" AND id < ", filter.before),
         ] {
@@ -182,7 +181,7 @@ impl Store {
         rows.sort();
         Ok(rows
             .into_iter()
-            .filter_map(|(id, json)| Some(Event { id, ..serde_json::from_str(&json).ok()? }))
+            .filter_map(|(id, json)| Some(Event { id: id.to_string(), ..serde_json::from_str(&json).ok()? }))
             .collect())
     }
 
@@ -192,8 +191,8 @@ impl Store {
             WHERE time BETWEEN ?1 AND ?2 AND ?3 IN (role, source) AND (?4 IS NULL OR operation = ?4)
             ORDER BY duration_ns DESC LIMIT ?5";
         let rows: Vec<String> = query_scalar(select)
-            .bind(filter.from.unwrap_or(0))
-            .bind(filter.to.unwrap_or(u32::MAX))
+            .bind(filter.since.map_or(0, Timestamp::seconds))
+            .bind(filter.until.map_or(i64::MAX, Timestamp::seconds))
             .bind(filter.source.as_deref().unwrap_or("mount"))
             .bind(filter.operation.as_deref())
             .bind(filter.limit.unwrap_or(20).min(TRACES_MAX))

@@ -49,25 +49,25 @@ pub(crate) struct Usage {
     disk: Histogram,
 }
 
-/// Rates per second, and percentiles in seconds. Mounts read and write files; servers read and write their disks.
+/// Rates and latencies. Mounts read and write files; servers read and write their disks.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Load {
-    pub operations: f32,
-    pub reads: f32,
-    pub writes: f32,
-    pub read_bytes: f32,
-    pub written_bytes: f32,
-    pub p50: Option<f32>,
-    pub p90: Option<f32>,
-    pub p99: Option<f32>,
-    pub disk_mean: Option<f32>,
-    pub disk_p99: Option<f32>,
+    pub operations_per_second: f32,
+    pub reads_per_second: f32,
+    pub writes_per_second: f32,
+    pub read_bytes_per_second: f32,
+    pub written_bytes_per_second: f32,
+    pub p50_seconds: Option<f32>,
+    pub p90_seconds: Option<f32>,
+    pub p99_seconds: Option<f32>,
+    pub disk_mean_seconds: Option<f32>,
+    pub disk_p99_seconds: Option<f32>,
     /// The mean number of disk operations in progress.
     pub disk_busy: f32,
     pub cores: f32,
     pub memory_bytes: f32,
-    pub received_bytes: f32,
-    pub sent_bytes: f32,
+    pub received_bytes_per_second: f32,
+    pub sent_bytes_per_second: f32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -184,22 +184,23 @@ impl Usage {
             let histograms = names.iter().filter_map(|name| self.operations.get(*name));
             self.rate(histograms.fold(0.0, |sum, histogram| sum + histogram.count() as f64))
         };
+        let disk_mean_ns = self.disk.sum_ns().checked_div(self.disk.count());
         Load {
-            operations: self.rate(latency.count() as f64),
-            reads: calls(&["read", "Chunk.Read", "Chunk.ReadMany", "Metadata.Query"]),
-            writes: calls(&["write", "Chunk.Put", "Metadata.Mutate"]),
-            read_bytes: rate(Amount::ReadBytes),
-            written_bytes: rate(Amount::WrittenBytes),
-            p50: quantile(&latency, 0.5),
-            p90: quantile(&latency, 0.9),
-            p99: quantile(&latency, 0.99),
-            disk_mean: self.disk.sum_ns().checked_div(self.disk.count()).map(|nanos| nanos as f32 / 1e9),
-            disk_p99: quantile(&self.disk, 0.99),
+            operations_per_second: self.rate(latency.count() as f64),
+            reads_per_second: calls(&["read", "Chunk.Read", "Chunk.ReadMany", "Metadata.Query"]),
+            writes_per_second: calls(&["write", "Chunk.Put", "Metadata.Mutate"]),
+            read_bytes_per_second: rate(Amount::ReadBytes),
+            written_bytes_per_second: rate(Amount::WrittenBytes),
+            p50_seconds: quantile(&latency, 0.5),
+            p90_seconds: quantile(&latency, 0.9),
+            p99_seconds: quantile(&latency, 0.99),
+            disk_mean_seconds: disk_mean_ns.map(|nanos| nanos as f32 / 1e9),
+            disk_p99_seconds: quantile(&self.disk, 0.99),
             disk_busy: self.rate(self.disk.sum_ns() as f64 / 1e9),
             cores: rate(Amount::CpuSeconds),
             memory_bytes: rate(Amount::MemoryByteSeconds),
-            received_bytes: rate(Amount::ReceivedBytes),
-            sent_bytes: rate(Amount::SentBytes),
+            received_bytes_per_second: rate(Amount::ReceivedBytes),
+            sent_bytes_per_second: rate(Amount::SentBytes),
         }
     }
 
@@ -237,6 +238,6 @@ impl Usage {
 impl Load {
     /// Ranks processes. 64 KiB weigh as much as one operation.
     pub(crate) fn weight(&self) -> f32 {
-        self.operations + (self.read_bytes + self.written_bytes) / 65_536.0
+        self.operations_per_second + (self.read_bytes_per_second + self.written_bytes_per_second) / 65_536.0
     }
 }

@@ -11,11 +11,11 @@ use crate::forecast::Space;
 use crate::usage::Load;
 use mooseng_admin::regions::Federation;
 use mooseng_admin::status::{Reason, reasons};
+use mooseng_admin::timestamp::Timestamp;
 use mooseng_admin::tolerance::Tolerances;
 use mooseng_admin::verdict::Verdict;
 use mooseng_admin::{rebalance, tolerance};
 use serde::Serialize;
-use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 #[derive(Serialize)]
@@ -23,28 +23,28 @@ pub(crate) struct Health {
     pub(crate) level: String,
     /// The gravest come first.
     pub(crate) reasons: Vec<Reason>,
-    facts: BTreeMap<&'static str, Vec<String>>,
     tolerance: Tolerances,
     /// That of the data, in words.
     data_tolerance: Option<String>,
-    /// Set while no leader answers: when one last did, or 0.
-    leaderless_since_ms: Option<i64>,
+    leaderless: bool,
+    /// Set while no leader answers: when one last did, if any has.
+    leaderless_since: Option<Timestamp>,
     /// Set while one is running.
     rebalance: Option<String>,
     store_error: Option<String>,
 }
 
 pub(crate) struct Snapshot {
-    time_ms: i64,
+    time: Timestamp,
     pub(crate) surveyed_ms: i64,
     pub(crate) health: Health,
     /// Of all mounts.
     pub(crate) load: Load,
     space: Option<Space>,
     pub(crate) servers: Vec<servers::Server>,
-    pub(crate) groups: Vec<groups::Group>,
+    groups: Vec<groups::Group>,
     pub(crate) sessions: Vec<sessions::ClientSession>,
-    pub(crate) slices: slices::Slices,
+    slices: slices::Slices,
     regions: Option<Federation>,
     encoded: OnceLock<Vec<String>>,
 }
@@ -58,13 +58,14 @@ impl Snapshot {
         let verdict = Verdict::of(&view.survey);
         let mut reasons = reasons(&verdict);
         reasons.sort_by_key(|reason| reason.level != verdict.level().word());
+        let leaderless = view.survey.report().is_none();
         let health = Health {
             level: verdict.level().word().to_owned(),
             reasons,
-            facts: verdict.topics.into_iter().map(|topic| (topic.name, topic.facts)).collect(),
             tolerance: Tolerances::of(&view.survey),
             data_tolerance: view.survey.report().and_then(tolerance::describe_data),
-            leaderless_since_ms: view.survey.report().is_none().then_some(view.report_ms),
+            leaderless,
+            leaderless_since: (leaderless && view.report_ms != 0).then_some(Timestamp(view.report_ms)),
             rebalance: view
                 .survey
                 .report()
@@ -75,7 +76,7 @@ impl Snapshot {
         let processes = console.processes.lock().list();
         let load = console.processes.lock().load_of_mounts();
         Self {
-            time_ms: console.now_ms(),
+            time: Timestamp(console.now_ms()),
             surveyed_ms: view.time_ms,
             health,
             load,
@@ -93,7 +94,7 @@ impl Snapshot {
     fn members(&self) -> &[String] {
         self.encoded.get_or_init(|| {
             vec![
-                member("time_ms", &self.time_ms),
+                member("time", &self.time),
                 member("health", &self.health),
                 member("load", &self.load),
                 member("space", &self.space),

@@ -92,7 +92,7 @@ function drainWarnings(source) {
   ];
 }
 
-export const drain = ({ source, server, parts, part_bytes }) =>
+export const drain = ({ source, server, parts_expected: parts, part_bytes }) =>
   confirm({
     title: `Drain chunk server ${server}`,
     effect: `It gets no new data, and its ${parts == null ? "parts" : `${count(parts, "part")} (${size(part_bytes)})`} move to other servers. It keeps serving meanwhile. ` +
@@ -219,7 +219,7 @@ export const moveLeader = ({ group, leader, replicas }) =>
     title: `Move the leader of group ${group}`,
     effect: "Changes in this group pause briefly. The balancer leaves the new leader in place for an hour.",
     fields: menu("server", "New leader",
-      replicas.filter(({ server, votes }) => votes && server !== leader).map(({ server }) => [server, `Metadata server ${server}`])),
+      replicas.filter(({ server, voter }) => voter && server !== leader).map(({ server }) => [server, `Metadata server ${server}`])),
     verb: "Move leader",
     command: ({ server }) => `cluster group lead ${group} --to ${server}`,
     call: ({ server }) => ["cluster/group/lead", { group, to: server }],

@@ -2,7 +2,7 @@
 
 import { reloadAll, resource } from "./api.js";
 import { h } from "./dom.js";
-import { count, dateTime, duration } from "./format.js";
+import { count, dateTime, duration, toTime } from "./format.js";
 import { changed, go, parameter } from "./state.js";
 import { badge, card, choice, empty, loaded, options, table } from "./widgets.js";
 
@@ -66,7 +66,7 @@ const COLUMNS = [
   { name: "What", kind: "wide", cell: subject },
 ];
 
-function results({ lines, next, metalogger }) {
+function results({ items: lines, next, metalogger }) {
   const more = next && h("a.more", { href: changed({ after: next, metalogger }) }, lines.length ? "Older lines" : "Search older files");
   if (lines.length) return [h(".log", table("audit log", lines, COLUMNS)), more];
   return [empty(next ? "No line matches so far." : "No line matches. The log cannot show what a mount answers from its cache."), more];
@@ -83,10 +83,11 @@ function cursors(metaloggers) {
   ]);
 }
 
-function search(metaloggers) {
+function search({ metaloggers }) {
   const names = metaloggers.filter(({ address }) => address).map(({ name }) => [name, `Metalogger ${name}`]);
   if (!metaloggers.length) return card("Audit log", null, empty("The audit log needs a metalogger. `mooseng server metalogger --help` shows how to run one."));
-  const found = resource("audit-log", Object.fromEntries([...FILTERS, "metalogger", "after"].map((name) => [name, parameter(name)])));
+  const given = Object.fromEntries([...FILTERS, "metalogger", "after"].map((name) => [name, parameter(name)]));
+  const found = resource("security/audit/search", { ...given, since: toTime(given.since), until: toTime(given.until) });
   const source = names.length > 1 || parameter("metalogger")
     ? choice("Metalogger", "metalogger", [["", "Any metalogger"], ...names], { after: null })
     : found.value && h("span", "from the metalogger ", h("b", found.value.metalogger));

@@ -143,9 +143,9 @@ class TimeDrawing extends Drawing {
     if (!hasValues) this.label(empty, MARGIN.left + this.plotWidth / 2, this.bottom / 2, "center");
     this.pen.clip(new Path2D(`M${MARGIN.left} 0H${this.width}V${this.height}H${MARGIN.left}`));
     if (hasValues) this.drawValues();
-    for (const { level, time_ms } of events) {
+    for (const { level, time } of events) {
       this.ink(level === "info" ? "faint" : `${level}-mark`);
-      this.pen.fill(new Path2D(`M${this.x(time_ms / 1000)} ${this.bottom + 2}l4 6h-8`));
+      this.pen.fill(new Path2D(`M${this.x(time)} ${this.bottom + 2}l4 6h-8`));
     }
     if (cursor == null) return null;
     const x = this.x(cursor);
@@ -154,7 +154,7 @@ class TimeDrawing extends Drawing {
     this.ink("accent", 0.15);
     if (this.dragStart) this.pen.fillRect(x, MARGIN.top, this.x(this.dragStart) - x, this.bottom - MARGIN.top);
     const point = points.find(({ time }) => Math.abs(time - cursor) <= step / 2);
-    const near = this.matches(":hover, :focus") ? events.filter(({ time_ms }) => Math.abs(this.x(time_ms / 1000) - x) < 5) : [];
+    const near = this.matches(":hover, :focus") ? events.filter(({ time }) => Math.abs(this.x(time) - x) < 5) : [];
     const notes = near.slice(-2).map(({ message }) => h("p", message));
     return { x, lines: [h(".muted", dateTime(cursor * 1000)), point && this.describe(point), notes] };
   }

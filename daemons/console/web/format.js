@@ -29,6 +29,11 @@ export const day = dated({ day: "numeric", month: "short" });
 export const date = dated({ dateStyle: "medium" });
 export const dateTime = (ms) => `${day(ms)} ${clock(ms)}`;
 
+// The API has RFC 3339. Charts and URLs have seconds since 1970.
+export const toSeconds = (time) => Date.parse(time) / 1000;
+export const toTime = (seconds) => (seconds > 0 && seconds < 2 ** 32 ? new Date(seconds * 1000).toISOString() : null);
+export const inSeconds = (records) => records.map((record) => ({ ...record, time: toSeconds(record.time) }));
+
 export const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 export const sum = (items, value) => items.reduce((total, item) => total + value(item), 0);
 

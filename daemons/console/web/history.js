@@ -2,7 +2,7 @@
 
 import { get, load } from "./api.js";
 import { drawing, key } from "./charts.js";
-import { duration, number, percent, size, speed } from "./format.js";
+import { duration, inSeconds, number, percent, size, speed, toTime } from "./format.js";
 import { range } from "./state.js";
 import { card } from "./widgets.js";
 
@@ -12,20 +12,25 @@ const APPENDS_MAX = 10;
 
 const line = (name, field, color) => ({ name, field, color });
 const CHARTS = {
-  Throughput: [speed, line("read", "read_bytes", "read"), line("write", "written_bytes", "write")],
-  "Operations per second": [number, line("all", "operations", "accent"), line("read", "reads", "read"), line("write", "writes", "write")],
-  Latency: [duration, line("p50", "p50", "faint"), line("p90", "p90", "text"), line("p99", "p99", "accent")],
-  "Disk latency": [duration, line("mean", "disk_mean", "faint"), line("p99", "disk_p99", "accent")],
+  Throughput: [speed, line("read", "read_bytes_per_second", "read"), line("write", "written_bytes_per_second", "write")],
+  "Operations per second": [number, line("all", "operations_per_second", "accent"), line("read", "reads_per_second", "read"), line("write", "writes_per_second", "write")],
+  Latency: [duration, line("p50", "p50_seconds", "faint"), line("p90", "p90_seconds", "text"), line("p99", "p99_seconds", "accent")],
+  "Disk latency": [duration, line("mean", "disk_mean_seconds", "faint"), line("p99", "disk_p99_seconds", "accent")],
   CPU: [percent, line("of one core", "cores", "accent")],
   Memory: [size, line("resident", "memory_bytes", "accent")],
-  Network: [speed, line("received", "received_bytes", "accent"), line("sent", "sent_bytes", "faint")],
+  Network: [speed, line("received", "received_bytes_per_second", "accent"), line("sent", "sent_bytes_per_second", "faint")],
 };
 
 /** Loads records of the time range, and follows a live one. */
 export function inRange(path, filters, seconds) {
   const { from, to, last, name } = range();
-  const fetchValue = () => get(path, { ...filters, from, to: last ? null : to });
+  const fetchValue = () => get(path, { ...filters, since: toTime(from), until: last ? null : toTime(to) }).then(({ items }) => items);
   return load(JSON.stringify([path, filters, name]), last ? Math.max(seconds, last / 1000) : Infinity, fetchValue);
+}
+
+async function getSeries(filters, from, to) {
+  const { points, step_seconds, bands_seconds, operations } = await get("series", { ...filters, since: toTime(from), until: toTime(to) });
+  return { points: inSeconds(points), step: step_seconds, bands: bands_seconds, operations };
 }
 
 export function series(source, operation) {
@@ -33,10 +38,10 @@ export function series(source, operation) {
   const step = Math.max(Math.ceil((to - from) / POINTS), 2);
   return load(`series ${source} ${operation} ${name}`, last ? Math.min(step / 3, 30) : Infinity, async (old) => {
     if (!old?.operations.length || !old.points.length || old.appends >= APPENDS_MAX) {
-      return { ...(await get("series", { source, operation, from, to, step })), appends: 0 };
+      return { ...(await getSeries({ source, operation, step_seconds: step }, from, to)), appends: 0 };
     }
     const start = Math.max(old.points.at(-1).time, from);
-    const { points } = await get("series", { source, operation, from: start, step: old.step });
+    const { points } = await getSeries({ source, operation, step_seconds: old.step }, start);
     const kept = old.points.filter(({ time }) => time >= from - old.step && time < (points[0]?.time ?? Infinity));
     return { ...old, points: [...kept, ...points], appends: old.appends + 1 };
   });
@@ -44,7 +49,7 @@ export function series(source, operation) {
 
 function model({ value, error }) {
   const empty = error ?? (!value ? "Loading…" : value.points.length ? "No operations in this time" : "No reports in this time");
-  return { ...range(), step: 1, points: [], ...value, empty, events: inRange("events", { limit: 255 }, 3).value };
+  return { ...range(), step: 1, points: [], ...value, empty, events: inSeconds(inRange("cluster/events", { limit: 255 }, 3).value ?? []) };
 }
 
 export function chart(kind, loaded, title = kind) {

@@ -38,7 +38,7 @@ function points({ times, period_ms, held_bytes, overdue }) {
   const chip = (text) => h("a.chip", { href: changed({ point: text }), "aria-current": text === chosen && "true" }, time(text));
   const chips = (first) => h(".tiles", first.map(chip));
   return card("Restore points", aside, facts({
-    Newest: `${duration(Math.max(Math.round((state.live.time_ms - Date.parse(times.at(-1))) / 1000), 1))} old`,
+    Newest: `${duration(Math.max(Math.round((Date.parse(state.live.time) - Date.parse(times.at(-1))) / 1000), 1))} old`,
     "Held data": `${size(held_bytes)}, with those of backups`,
     Times: limited("points", times.toReversed(), 30, chips),
     "To restore": h("code", `mooseng cluster restore DIRECTORY --at ${chosen}`),
@@ -47,7 +47,8 @@ function points({ times, period_ms, held_bytes, overdue }) {
 
 export function metaloggers() {
   const held = state.live.slices.points;
-  return loaded(resource("metaloggers", {}, 1), (all) => {
+  const { leaderless, leaderless_since } = state.live.health;
+  return loaded(resource("metaloggers", {}, 1), ({ metaloggers: all }) => {
     const list = all.length
       ? table("metaloggers", all, COLUMNS, ({ name }) => name)
       : empty("None archives the logs, so only a backup survives the loss of all metadata servers. See `mooseng server metalogger --help`.");
@@ -55,6 +56,6 @@ export function metaloggers() {
       card("Metaloggers", all.length > 0 && state.user.operator && anchor("/events/audit", {}, "Audit log and cursors"), list),
       (all.length > 0 || held.count > 0) && points(held),
     ];
-    return all.length || held.count ? fromLeader(cards) : state.live.health.leaderless_since_ms !== 0 && cards;
+    return all.length || held.count ? fromLeader(cards) : (!leaderless || leaderless_since != null) && cards;
   });
 }

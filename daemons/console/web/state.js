@@ -29,7 +29,7 @@ export function toast(text) {
 }
 
 /** Seconds since 1970, by the console's clock. */
-export const now = () => Math.floor(state.live.time_ms / 1000);
+export const now = () => Math.floor(Date.parse(state.live.time) / 1000);
 export const parameter = (name) => new URLSearchParams(location.search).get(name);
 
 export function withQuery(path, parameters = {}) {

@@ -68,10 +68,10 @@ export function table(name, rows, columns, id) {
 export const actionColumn = (cell) => (state.user.operator ? [{ name: "Actions", kind: "number", cell }] : []);
 export const loadColumn = (name, field, format) => ({ name, format, value: (row) => row.process?.load[field] });
 export const LOAD_COLUMNS = [
-  loadColumn("Ops/s", "operations", number),
-  loadColumn("Read", "read_bytes", speed),
-  loadColumn("Write", "written_bytes", speed),
-  loadColumn("p99", "p99", duration),
+  loadColumn("Ops/s", "operations_per_second", number),
+  loadColumn("Read", "read_bytes_per_second", speed),
+  loadColumn("Write", "written_bytes_per_second", speed),
+  loadColumn("p99", "p99_seconds", duration),
 ];
 
 export const options = (pairs, chosen) =>
@@ -109,7 +109,7 @@ export const clientName = ({ host, mount_point, program }) =>
   mount_point ? `${host}:${mount_point}` : [program || "unknown", host].filter(Boolean).join(" on ");
 
 /** The console numbers events as they arrive, which is not quite the order of their times. */
-export const newestFirst = (events) => events.toSorted((one, other) => other.time_ms - one.time_ms || other.id - one.id);
+export const newestFirst = (events) => events.toSorted((one, other) => Date.parse(other.time) - Date.parse(one.time) || other.id - one.id);
 
 export function serverLevel({ state, in_trouble }) {
   if (in_trouble) return state === "lost" ? "error" : "warning";
@@ -130,11 +130,11 @@ export function racks(servers) {
 
 /** Marks what only a leader knows, while there is none. */
 export function fromLeader(...body) {
-  const since = state.live.health.leaderless_since_ms;
-  const seconds = Math.round((state.live.time_ms - since) / 1000);
+  const { leaderless, leaderless_since: since } = state.live.health;
+  const seconds = Math.round((Date.parse(state.live.time) - Date.parse(since)) / 1000);
   const age = since ? `${seconds < 120 ? count(seconds, "second") : duration(seconds)} old` : "unknown";
   return [
-    since != null && notice("warning", `no metadata leader answers, so this is ${age}`, anchor("/", {}, "See why")),
-    h(".stack", { class: since != null && "stale" }, body),
+    leaderless && notice("warning", `no metadata leader answers, so this is ${age}`, anchor("/", {}, "See why")),
+    h(".stack", { class: leaderless && "stale" }, body),
   ];
 }

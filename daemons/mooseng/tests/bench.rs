@@ -60,7 +60,7 @@ fn results_are_saved_compared_and_carried_to_another_database() {
     place.assert_clean();
     assert_eq!(place.json("compare")["rows"][6]["cells"][1]["ratio"]["difference"], "too_few_rounds");
     assert_eq!(place.json("compare 1 2")["columns"], json!(["b in run 1", "b in run 2"]));
-    assert_eq!(place.json("history untar")[0]["points"][1]["commit"], "two");
+    assert_eq!(place.json("history untar")["histories"][0]["points"][1]["commit"], "two");
 
     let export = stdout(place.run("export 1"));
     fs::write(place.0.path().join("run.json"), &export).unwrap();
@@ -89,7 +89,7 @@ fn bad_input_gets_one_line() {
         assert!(line.starts_with(&format!("mooseng: {start}")) && line.lines().count() == 1, "{line}");
         assert_eq!(found, Some(code), "{line}");
     }
-    assert_eq!(place.json("history")[0]["state"], "failed");
+    assert_eq!(place.json("history")["runs"][0]["state"], "failed");
 }
 
 #[test]
@@ -98,14 +98,14 @@ fn ctrl_c_stops_the_cluster_and_keeps_the_finished_benchmarks() {
         return leave_out("an interrupted benchmark", "needs root and /dev/fuse");
     }
     let place = Place::new();
-    assert_eq!(place.json("history"), json!([]));
+    assert_eq!(place.json("history")["runs"], json!([]));
     // The failovers would take half a minute.
     let mut command =
         place.command("run stat,failover memory mooseng --profile smoke --rounds 12 --work target");
     let errors = place.0.path().join("errors");
     let mut child = KillOnDrop(command.stderr(fs::File::create(&errors).unwrap()).spawn().unwrap());
     wait_until("the failovers have begun", || {
-        let run = &place.json("history")[0];
+        let run = &place.json("history")["runs"][0];
         assert_ne!(run["state"], "failed", "{run}");
         run["progress"]["benchmark"] == "failover" && run["progress"]["step"] != "preparing"
     });

@@ -11,6 +11,8 @@ from viewer import LOOKS
 
 # A younger file skips the trash.
 FILE_AGE_SECONDS = 6
+# Readers get this from the WebSocket too.
+LIVE_SLICES = "import('/state.js').then(({ state }) => JSON.stringify(state.live.slices))"
 
 
 def card(viewer, title):
@@ -66,10 +68,11 @@ def test_a_removed_tree_comes_back_and_a_reader_sees_no_name(cluster, operator):
     assert cluster.run_printed(*command, yes=True) == "purged 0 names\n"
 
     reader = Api(cluster.link("reader/anna"))
-    wait_until("the actions are recorded", lambda: reader.get("audit", text="ran trash purge"))
+    wait_until("the actions are recorded", lambda: reader.get("cluster/events", kind="console_action", text="ran trash purge")["items"])
     wait_until("a reader sees the totals", lambda: (reader.get("cluster/capacity")["kept"] or {}).get("snapshots") == 2)
-    for route in "audit", "events", "slices", "status":
-        assert SECRET not in json.dumps(reader.get(route, limit=255)), route
+    for route, parameters in ("cluster/events", {"limit": 255}), ("cluster/events", {"kind": "console_action"}), ("status", {}):
+        assert SECRET not in json.dumps(reader.get(route, **parameters)), route
+    assert SECRET not in operator.page.evaluate(LIVE_SLICES)
 
     operator.open("Data")
     operator.sees("in 2 snapshots")

@@ -9,13 +9,13 @@ from playwright.sync_api import expect
 from test_rights import routes
 from viewer import LOOKS
 
-FOR_AUDITORS = "audit-log login metaloggers openapi.json".split()
+FOR_AUDITORS = "login metaloggers openapi.json security/audit/search".split()
 SHOWN_NAMES = [name.decode() for name in HOSTILE_NAMES if name.isascii()] + [r"line\x0abreak\xff\x5c"]
 
 
 class LoggedCluster(ConsoleCluster):
     def fill(self):
-        wait_until("the archive has begun", lambda: any(one["archive_start_time"] for one in self.api.get("metaloggers")))
+        wait_until("the archive has begun", lambda: any(one["archive_start_time"] for one in self.api.get("metaloggers")["metaloggers"]))
         for name in "odd", "many":
             (self.point / name).mkdir()
         for number in range(60):
@@ -25,7 +25,7 @@ class LoggedCluster(ConsoleCluster):
         (self.point / "draft").write_text("text")
         (self.point / "draft").rename(self.point / SECRET)
         (self.point / SECRET).unlink()
-        wait_until("the removal is logged", lambda: self.api.get("audit-log", path=f"/{SECRET}", operations="remove")["lines"])
+        wait_until("the removal is logged", lambda: self.api.get("security/audit/search", path=f"/{SECRET}", operations="remove")["items"])
 
 
 @pytest.fixture(scope="module")
@@ -94,7 +94,7 @@ def test_an_auditor_sees_hostile_names_as_text_and_nothing_else(cluster, visit):
 
 def test_a_reader_sees_the_metalogger_but_no_line(cluster, visit):
     api = Api(cluster.link("reader/anna"))
-    assert api.send("GET", "audit-log").status_code == 403
+    assert api.send("GET", "security/audit/search").status_code == 403
     assert SECRET not in json.dumps([api.get("status"), api.get("metaloggers")])
     reader = visit(cluster.link("reader/anna"))
     reader.open("Metadata")
@@ -123,6 +123,6 @@ def test_a_dead_metalogger_is_shown_until_it_returns(cluster, operator):
         operator.sees("has been silent for")
         expect(operator.row("silent")).to_have_count(1)
         operator.check("metalogger-silent")
-        assert "none runs" in cluster.api.send("GET", "audit-log").text
-        wait_until("the leader logs it", lambda: any(one["kind"] == "metalogger_silent" for one in cluster.api.get("events")))
+        assert "none runs" in cluster.api.send("GET", "security/audit/search").text
+        wait_until("the leader logs it", lambda: any(one["kind"] == "metalogger_silent" for one in cluster.api.get("cluster/events")["items"]))
     expect(operator.row("running")).to_have_count(1)

@@ -2,6 +2,7 @@
 import json
 import re
 import time
+from datetime import datetime
 
 from console_cluster import HOSTILE_NAMES, SECRET, wait_until
 from playwright.sync_api import expect
@@ -57,7 +58,7 @@ def test_a_killed_chunk_server_is_found(cluster, visit):
         operator.sees(re.compile("Chunk server 103 .*(does not answer|silent)"))
         print(f"shown after {time.time() - killed:.1f} s")
         # Surveys are a second apart. The one that was under way may miss it, but no other.
-        later = [frame for frame in frames if frame.get("space", {}).get("time", 0) > killed]
+        later = [frame for frame in frames if frame.get("space") and datetime.fromisoformat(frame["space"]["time"]).timestamp() > killed]
         assert sum(one["server"] == 103 and one["state"] == "alive" for frame in later for one in frame["servers"]) <= 1
         operator.sees("Silent servers hold parts")
         operator.sees("counts as lost after 1 minute by default")
@@ -193,7 +194,7 @@ def test_benchmarks_start_import_and_export_as_on_the_command_line(cluster, oper
         assert exported == cluster.bench_export(1, format=name.lower())
     cluster.run_printed(*command.split()[1:])
     refusal = cluster.api.send("POST", "bench/import", data=exported[:-9])
-    assert (refusal.status_code, refusal.text.count("\n"), len(cluster.api.get("bench/runs"))) == (400, 0, 2)
+    assert (refusal.status_code, refusal.text.count("\n"), len(cluster.api.get("bench/runs")["runs"])) == (400, 0, 2)
     for number in range(1, 7):
         with page.expect_file_chooser() as chooser:
             page.get_by_role("button", name="Import").click()
@@ -218,7 +219,7 @@ def invented_run(run, number):
 
 def test_one_of_a_thousand_servers_is_found(cluster, operator):
     """The store's own tests feed it the reports of 1,000 servers. Here the page gets as many."""
-    model = next(server for server in cluster.api.get("servers") if server["server"] == 101)
+    model = next(server for server in cluster.api.get("servers")["servers"] if server["server"] == 101)
     places = [{"server": id, "source": f"chunk/{id}", "host": f"n{id // 10}", "rack": f"r{id // 100}"} for id in range(1000, 2000)]
     servers = [{**model, **place, "state": "alive", "in_trouble": False} for place in places]
     servers[977].update(state="silent", in_trouble=True, drain="is draining")

@@ -10,6 +10,7 @@ import subprocess
 import termios
 import threading
 import time
+from datetime import datetime, timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import requests
@@ -32,7 +33,7 @@ def test_beyond_loopback_only_https_is_served(cluster, visit, tmp_path):
     url, authority = f"https://{REMOTE}:9430", cluster.data / "credentials/ca.pem"
     with second_console(cluster, tmp_path, bench_database="postgres://anna:hidden@127.0.0.1:1/bench"):
         api = Api(cluster.link(url=url), verify=str(authority))
-        wait_until("all servers report to this console too", lambda: all(one["process"] for one in api.get("servers")))
+        wait_until("all servers report to this console too", lambda: all(one["process"] for one in api.get("servers")["servers"]))
         visit(cluster.link(url=url)).sees("Busiest clients")
         refusal = api.send("GET", "bench/runs")
         assert refusal.status_code == 503 and re.fullmatch("database: .*", refusal.json()["error"]["message"]) and "hidden" not in refusal.text
@@ -100,8 +101,9 @@ def test_a_week_of_history_gives_a_forecast(cluster, operator):
     hourly = now["used_bytes"] // 2000
     with sqlite3.connect(cluster.data / "console/history.sqlite", timeout=300) as database:
         for age in range(1, 500):
-            space = {**now, "time": now["time"] - age * 3600, "used_bytes": now["used_bytes"] - age * hourly}
-            database.execute("REPLACE INTO space VALUES (?, ?)", (space["time"] // 3600, json.dumps(space)))
+            then = datetime.fromisoformat(now["time"]) - timedelta(hours=age)
+            space = {**now, "time": then.strftime("%Y-%m-%dT%H:%M:%S") + now["time"][-5:], "used_bytes": now["used_bytes"] - age * hourly}
+            database.execute("REPLACE INTO space VALUES (?, ?)", (int(then.timestamp()) // 3600, json.dumps(space)))
     assert cluster.cluster_capacity.json()["growth_bytes_per_day"] == 24 * hourly
     assert "; with 32.0 PiB more: not full within ten years" in cluster.cluster_capacity(add="2x16PiB")
     operator.open("Data")

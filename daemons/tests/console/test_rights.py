@@ -8,8 +8,8 @@ import requests
 from console_cluster import SECRET, Api, wait_until
 from playwright.sync_api import expect
 
-FOR_READERS = """audit class/ls cluster/capacity cluster/group/ls cluster/session/ls cluster/top disk/ls events groups host/ls live
-    login metaloggers openapi.json series servers sessions slices slots status traces""".split()
+FOR_READERS = """class/ls cluster/capacity cluster/events cluster/group/ls cluster/session/ls cluster/top debug/trace disk/ls host/ls
+    live login metaloggers openapi.json series servers slots status""".split()
 # These would end the cluster that the other tests share, or wait for a region.
 NOT_FUZZED = "^post_(host_rm|disk_rm|region_|volume_|security_|cluster_(group|slot|upgrade)_(create|split|rm|place|move|finish)|config_)"
 
@@ -45,7 +45,7 @@ def test_a_reader_changes_nothing_and_sees_no_file_name(cluster):
     with cluster.load(), cluster.slow_disk("chunk-101"):
         wait_until("a slow call names the file", lambda: SECRET in cluster.debug_trace(limit=100))
     cluster.api.ok("POST", "class/set", json={"path": f"/home/{SECRET}.db", "class": "copies=2"})
-    wait_until("the action is recorded", lambda: reader.get("audit", text="ran class set class=copies=2 on inode"))
+    wait_until("the action is recorded", lambda: reader.get("cluster/events", text="ran class set class=copies=2 on inode")["items"])
     for method, path in set(routes(cluster)) - {("DELETE", "login"), ("GET", "live")}:
         response = reader.send(method, path, params={"limit": 255})
         assert response.status_code == (200 if method == "GET" and path in FOR_READERS else 403), (method, path)
@@ -116,5 +116,5 @@ def test_an_error_has_the_code_of_its_cause(cluster):
     assert code("disk", "ok-to-stop", "1") == (3, "not_found")
     assert code("snapshot", "rm") == (2, "usage")
     assert code("cluster", "confirm") == (1, "unconfirmed")
-    for method, path, request in ("GET", "snapshot/rm", {}), ("POST", "snapshot/rm", {"data": "{"}), ("GET", "events?limit=x", {}):
+    for method, path, request in ("GET", "snapshot/rm", {}), ("POST", "snapshot/rm", {"data": "{"}), ("GET", "cluster/events?limit=x", {}):
         assert cluster.api.send(method, path, **request).json()["error"]["code"] == "usage", path

@@ -88,4 +88,4 @@ def test_partial_sums_are_not_shown_as_totals(cluster, operator):
         expect(total).to_have_text("Data–not counted")
         operator.sees("No answer from group 2, so the totals are unknown")
         operator.check("partial-sums")
-        wait_until("no server has a sum", lambda: all(one["part_bytes"] is None for one in cluster.api.get("servers")))
+        wait_until("no server has a sum", lambda: all(one["part_bytes"] is None for one in cluster.api.get("servers")["servers"]))

@@ -6,6 +6,7 @@ import ssl
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
 from pathlib import Path
 
 import pytest
@@ -172,7 +173,7 @@ def test_an_outage_stops_only_new_sign_ins_by_that_method(site):
 def test_a_revoked_user_stays_out_under_any_spelling(site):
     user = console_user(offers(site.by_ldap(" DORA", "dora's password"))["reader"])
     assert user["principal"] == "reader/dora.sso" and not user["operator"]
-    assert user["expires_ms"] / 1_000 - time.time() == pytest.approx(8 * 3_600, abs=120)
+    assert datetime.fromisoformat(user["expires"]).timestamp() - time.time() == pytest.approx(8 * 3_600, abs=120)
     assert "reader/dora.sso" in site.credential_ls()
     site.credential_revoke("reader/dora.sso", yes=True)
     assert site.by_ldap("Dora", "dora's password").status_code == 403

@@ -143,12 +143,12 @@ pub struct SessionHoldings {
 
 #[derive(Clone, Serialize, ToSchema)]
 pub struct ListedSession {
-    session: String,
+    pub session: String,
     principal: Option<String>,
     program: Option<String>,
-    mount_point: Option<String>,
-    host: Option<String>,
-    process: Option<u32>,
+    pub mount_point: Option<String>,
+    pub host: Option<String>,
+    pid: Option<u32>,
     address: Option<String>,
     build: Option<String>,
     idle_ms: u64,
@@ -167,7 +167,7 @@ impl ListedSession {
             program: client.map(|client| client.program.clone()),
             mount_point: client.and_then(|client| present(&client.mount_point)),
             host: client.map(|client| client.host.clone()),
-            process: client.map(|client| client.process),
+            pid: client.map(|client| client.process),
             address: client.map(|_| status.peer.clone()),
             build: client.map(|client| client.build.clone()),
             idle_ms: status.idle_ms,

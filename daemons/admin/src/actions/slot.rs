@@ -94,7 +94,7 @@ pub(crate) async fn balance(admin: &Admin, options: SlotBalance) -> Result<Outco
     let groups = groups.iter().map(|size| GroupLoad {
         group: size.group,
         memory_bytes: size.memory_bytes,
-        load: size.load,
+        changes_per_second: size.load,
     });
     Ok(Outcome::new(Balancer { on, groups: groups.collect() }, lines))
 }
@@ -109,8 +109,7 @@ pub struct Balancer {
 pub struct GroupLoad {
     group: u64,
     memory_bytes: u64,
-    /// Changes per second.
-    load: u64,
+    changes_per_second: u64,
 }
 
 pub type SlotArgument = PathOr<Vec<Slot>>;

@@ -7,6 +7,7 @@ use crate::tree::{path_bytes, path_text};
 use axum::Json;
 use axum::extract::Query;
 use mooseng_admin::metaloggers::{self, MetaloggerState, current};
+use mooseng_admin::timestamp::Timestamp;
 use mooseng_core::env::Address;
 use mooseng_net::proto::audit::{AuditClient, SearchAuditRequest};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code};
@@ -31,10 +32,13 @@ pub(super) fn search_routes() -> Routes {
     Routes::default().routes(routes!(search_audit_log))
 }
 
+list!(Metaloggers, metaloggers: MetaloggerState);
+
 /// The metaloggers with their lag, gaps and named cursors, as in `mooseng status --json`.
-#[utoipa::path(get, path = "/metaloggers", responses((status = 200, body = Vec<MetaloggerState>)))]
-async fn list_metaloggers(user: User) -> Json<Vec<MetaloggerState>> {
-    Json(metaloggers::states(&user.console.cluster.recent(user.console.now_ms()).await.report))
+#[utoipa::path(get, path = "/metaloggers", responses((status = 200, body = Metaloggers)))]
+async fn list_metaloggers(user: User) -> Json<Metaloggers> {
+    let view = user.console.cluster.recent(user.console.now_ms()).await;
+    Json(Metaloggers { metaloggers: metaloggers::states(&view.report) })
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -49,10 +53,9 @@ struct AuditFilter {
     /// Values of `op`, with commas between them.
     #[param(example = "remove,refused")]
     operations: Option<String>,
-    /// Seconds since 1970.
-    since: Option<u32>,
-    /// Seconds since 1970; excluded.
-    until: Option<u32>,
+    since: Option<Timestamp>,
+    /// Excluded.
+    until: Option<Timestamp>,
     /// By default, the first that answers.
     metalogger: Option<String>,
     /// The `next` of the last page. It needs that page's `metalogger`.
@@ -66,18 +69,18 @@ struct AuditPage {
     metalogger: String,
     /// Newest first. A backslash, and each byte that is not printable UTF-8, is written as `\xNN`.
     #[schema(value_type = Vec<Object>)]
-    lines: Vec<Line>,
+    items: Vec<Line>,
     /// Null once the search is complete. Until then, a page may be empty.
     next: Option<String>,
 }
 
 /// Searches the audit log for a few seconds. It needs an operator or an auditor.
-#[utoipa::path(get, path = "/audit-log", params(AuditFilter), responses((status = 200, body = AuditPage)))]
+#[utoipa::path(get, path = "/security/audit/search", params(AuditFilter), responses((status = 200, body = AuditPage)))]
 async fn search_audit_log(user: User, Query(filter): Query<AuditFilter>) -> Result<Json<AuditPage>> {
     if filter.after.is_some() && filter.metalogger.is_none() {
         return Err(ConsoleError::Invalid("after: also name the metalogger of the last page".to_owned()));
     }
-    let nanoseconds = |seconds: Option<u32>| i64::from(seconds.unwrap_or(0)) * 1_000_000_000;
+    let nanoseconds = |time: Option<Timestamp>| time.map_or(0, |time| time.0 * 1_000_000);
     let request = SearchAuditRequest {
         path: filter.path.as_deref().map(path_bytes).transpose()?.unwrap_or_default().into(),
         uid: filter.uid,
@@ -134,7 +137,7 @@ async fn search(
         request.after = reply.next;
         if request.after.is_empty() || request.lines_max == 0 || env.clock().now() >= end {
             let next = Some(request.after).filter(|next| !next.is_empty());
-            return Ok(AuditPage { metalogger: name.to_owned(), lines, next });
+            return Ok(AuditPage { metalogger: name.to_owned(), items: lines, next });
         }
     }
 }

@@ -47,7 +47,8 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(import))
         .layer(DefaultBodyLimit::max(IMPORT_BYTES_MAX))
         .routes(routes!(offer))
-        .routes(routes!(runs, start, stop))
+        .routes(routes!(runs, stop))
+        .routes(routes!(start))
         .routes(routes!(compare))
         .routes(routes!(history))
         .routes(routes!(export))
@@ -71,31 +72,35 @@ struct Offer {
     running: bool,
 }
 
+list!(Runs, runs: RunInfo);
+list!(RunNumbers, ids: i64);
+list!(Histories, histories: History);
+
 /// The benchmarks that this console can start.
-#[utoipa::path(get, path = "/bench/list", responses((status = 200, body = Offer)))]
+#[utoipa::path(get, path = "/bench/ls", responses((status = 200, body = Offer)))]
 async fn offer(user: User) -> Json<Offer> {
     let running = user.console.benchmarks.running.try_lock().is_err();
     Json(Offer { directory: user.console.config.bench_directory.clone(), benchmarks: startable(), running })
 }
 
 /// The last 200 runs, newest first.
-#[utoipa::path(get, path = "/bench/runs", responses((status = 200, body = Vec<RunInfo>)))]
-async fn runs(user: User) -> Result<Json<Vec<RunInfo>>> {
-    Ok(Json(database(&user).await?.runs(RUNS_MAX).await?))
+#[utoipa::path(get, path = "/bench/runs", responses((status = 200, body = Runs)))]
+async fn runs(user: User) -> Result<Json<Runs>> {
+    Ok(Json(Runs { runs: database(&user).await?.runs(RUNS_MAX).await? }))
 }
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct NewRun {
-    /// Names from `bench/list`.
+    /// Names from `bench/ls`.
     #[schema(min_items = 1)]
     benchmarks: Vec<String>,
     profile: Profile,
 }
 
 /// Starts a run in the configured directory, and returns its number.
-#[utoipa::path(post, path = "/bench/runs", responses((status = 200, body = i64, content_type = "application/json")))]
-async fn start(user: User, Json(new): Json<NewRun>) -> Result<Json<i64>> {
+#[utoipa::path(post, path = "/bench/run", responses((status = 200, body = RunNumbers)))]
+async fn start(user: User, Json(new): Json<NewRun>) -> Result<Json<RunNumbers>> {
     let invalid = |line: &str| ConsoleError::Invalid(line.to_owned());
     let directory = user.console.config.bench_directory.clone();
     let directory =
@@ -128,7 +133,7 @@ async fn start(user: User, Json(new): Json<NewRun>) -> Result<Json<i64>> {
         }
         drop(running);
     });
-    Ok(Json(id))
+    Ok(Json(RunNumbers { ids: vec![id] }))
 }
 
 /// Interrupts the run that this console has started. Its finished benchmarks stay.
@@ -158,9 +163,9 @@ async fn compare(user: User, Query(pair): Query<Pair>) -> Result<Json<Comparison
 }
 
 /// Each figure over the runs of one machine.
-#[utoipa::path(get, path = "/bench/history", params(HistoryFilter), responses((status = 200, body = Vec<History>)))]
-async fn history(user: User, Query(filter): Query<HistoryFilter>) -> Result<Json<Vec<History>>> {
-    Ok(Json(database(&user).await?.history(&filter).await?))
+#[utoipa::path(get, path = "/bench/history", params(HistoryFilter), responses((status = 200, body = Histories)))]
+async fn history(user: User, Query(filter): Query<HistoryFilter>) -> Result<Json<Histories>> {
+    Ok(Json(Histories { histories: database(&user).await?.history(&filter).await? }))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -182,9 +187,9 @@ async fn export(user: User, Query(download): Query<Download>) -> Result<Response
 }
 
 /// Adds runs from a JSON export, and returns the numbers of those that are new.
-#[utoipa::path(post, path = "/bench/import", request_body = Run, responses((status = 200, body = Vec<i64>)))]
-async fn import(user: User, body: Bytes) -> Result<Json<Vec<i64>>> {
+#[utoipa::path(post, path = "/bench/import", request_body = Run, responses((status = 200, body = RunNumbers)))]
+async fn import(user: User, body: Bytes) -> Result<Json<RunNumbers>> {
     let ids = database(&user).await?.import(&body).await?;
     user.record("imported benchmark runs");
-    Ok(Json(ids))
+    Ok(Json(RunNumbers { ids }))
 }

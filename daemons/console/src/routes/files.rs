@@ -8,9 +8,10 @@ use axum::Json;
 use axum::extract::Query;
 use futures::{StreamExt, stream};
 use mooseng_admin::call;
-use mooseng_admin::namespace::{Namespace, attr_of, unexpected_reply};
+use mooseng_admin::namespace::{Namespace, attr_of, kind_name, unexpected_reply};
 use mooseng_admin::path::NsPath;
 use mooseng_admin::paths::{Links, paths_of};
+use mooseng_admin::timestamp::Timestamp;
 use mooseng_core::class::Classes;
 use mooseng_core::history::Retention;
 use mooseng_core::id::InodeId;
@@ -32,7 +33,7 @@ pub(super) fn routes() -> Routes {
 #[derive(Serialize, ToSchema)]
 struct Entry {
     name: String,
-    /// `directory`, `file`, `symlink` or `special`.
+    /// Such as `directory`, `file` or `symlink`.
     kind: &'static str,
     /// For a directory, these two count everything below it.
     bytes: u64,
@@ -41,7 +42,7 @@ struct Entry {
     mode: u16,
     uid: u32,
     gid: u32,
-    modified_ms: i64,
+    modified: Timestamp,
     quota: Option<Limits>,
     /// How long a directory keeps removed files; 0 if it has no trash.
     retention_seconds: Option<u32>,
@@ -51,7 +52,7 @@ struct Entry {
 struct FileSlice {
     slice: String,
     class: String,
-    bytes: u32,
+    length_bytes: u32,
     /// After compression and encryption.
     stored_bytes: u32,
     /// Counts from 1.
@@ -88,15 +89,6 @@ struct Place {
     cookie: Option<u64>,
 }
 
-fn kind_name(kind: FileKind) -> &'static str {
-    match kind {
-        FileKind::Directory => "directory",
-        FileKind::Regular => "file",
-        FileKind::Symlink => "symlink",
-        _ => "special",
-    }
-}
-
 async fn query(tree: &Namespace, query: namespace::Query) -> Result<Answer> {
     Ok(tree.session.query(&query).await?.outcome?)
 }
@@ -121,7 +113,7 @@ async fn describe(tree: &Namespace, classes: &Classes, name: String, inode: Inod
         mode: attr.mode,
         uid: attr.uid,
         gid: attr.gid,
-        modified_ms: attr.mtime.0 / 1_000_000,
+        modified: Timestamp::from_nanos(attr.mtime.0),
         quota,
         retention_seconds: usage.map(|(.., retention)| retention.0),
     })
@@ -151,7 +143,7 @@ async fn first_slices(user: &User, tree: &Namespace, attr: Attr) -> Result<(Vec<
         FileSlice {
             slice: slice.slice.to_string(),
             class: slice.class.to_string(),
-            bytes: slice.plain_length,
+            length_bytes: slice.plain_length,
             stored_bytes: slice.length,
             stage: slice.format.stage + 1,
             parts: parts.collect(),

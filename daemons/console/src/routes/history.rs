@@ -3,11 +3,12 @@
 use super::Routes;
 use crate::error::Result;
 use crate::forecast::{Capacity, CapacityPlan};
-use crate::records::{ACTION, Event, EventFilter, Trace, TraceFilter};
+use crate::records::{Event, EventFilter, Trace, TraceFilter};
 use crate::sign_in::User;
 use crate::usage::{Load, Usage, quantile};
 use axum::Json;
 use axum::extract::Query;
+use mooseng_admin::timestamp::Timestamp;
 use mooseng_core::telemetry::Histogram;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -20,7 +21,6 @@ pub(super) fn routes() -> Routes {
     Routes::default()
         .routes(routes!(series))
         .routes(routes!(events))
-        .routes(routes!(audit))
         .routes(routes!(traces))
         .routes(routes!(capacity))
 }
@@ -32,27 +32,27 @@ struct SeriesFilter {
     source: Option<String>,
     /// The points count only this operation.
     operation: Option<String>,
-    /// Seconds since 1970; by default the last 15 minutes.
-    from: Option<u32>,
-    to: Option<u32>,
-    /// The least number of seconds that a point covers.
-    step: Option<u32>,
+    /// By default, 15 minutes ago.
+    since: Option<Timestamp>,
+    until: Option<Timestamp>,
+    /// The least time that a point covers.
+    step_seconds: Option<u32>,
 }
 
 #[derive(Serialize, ToSchema)]
 struct Series {
-    step: i64,
+    step_seconds: i64,
     /// A time without reports has no point.
     points: Vec<Point>,
-    /// The upper bound of each band of latencies, in seconds.
-    bands: Vec<f32>,
+    /// The upper bound of each band of latencies.
+    bands_seconds: Vec<f32>,
     /// Over the whole range.
     operations: Vec<OperationTotal>,
 }
 
 #[derive(Serialize, ToSchema)]
 struct Point {
-    time: i64,
+    time: Timestamp,
     #[serde(flatten)]
     load: Load,
     /// The number of operations in each band.
@@ -65,18 +65,19 @@ struct OperationTotal {
     count: u64,
     /// The sum of their durations.
     seconds: f64,
-    p50: Option<f32>,
-    p99: Option<f32>,
+    p50_seconds: Option<f32>,
+    p99_seconds: Option<f32>,
 }
 
 /// Rates, latencies and resources over time.
 #[utoipa::path(get, path = "/series", params(SeriesFilter), responses((status = 200, body = Series)))]
 async fn series(user: User, Query(filter): Query<SeriesFilter>) -> Result<Json<Series>> {
     let now = user.console.now();
-    let range = filter.from.map_or(now - DEFAULT_SECONDS, i64::from)..filter.to.map_or(now + 1, i64::from);
+    let since = filter.since.map_or(now - DEFAULT_SECONDS, Timestamp::seconds);
+    let range = since..filter.until.map_or(now + 1, Timestamp::seconds);
     let source = filter.source.as_deref().unwrap_or("mount");
-    let samples =
-        user.console.store.samples(source, range, filter.step.unwrap_or(1).max(1).into(), now).await?;
+    let step = filter.step_seconds.unwrap_or(1).max(1).into();
+    let samples = user.console.store.samples(source, range, step, now).await?;
     let bounds = (0..Histogram::BUCKETS).step_by(BUCKETS_PER_BAND).map(Histogram::upper_bound);
     let bands = Vec::from_iter(bounds.map(|bound| bound.as_secs_f32()));
     let mut total = Usage::default();
@@ -89,34 +90,32 @@ async fn series(user: User, Query(filter): Query<SeriesFilter>) -> Result<Json<S
             let band = &mut latencies[bucket.div_ceil(BUCKETS_PER_BAND).min(bands.len() - 1)];
             *band = band.saturating_add(count);
         }
-        points.push(Point { time, load: usage.load(), latencies });
+        points.push(Point { time: Timestamp(time * 1_000), load: usage.load(), latencies });
     }
     let operations = total.operations.into_iter().map(|(operation, histogram)| OperationTotal {
         operation,
         count: histogram.count(),
         seconds: histogram.sum_ns() as f64 / 1e9,
-        p50: quantile(&histogram, 0.5),
-        p99: quantile(&histogram, 0.99),
+        p50_seconds: quantile(&histogram, 0.5),
+        p99_seconds: quantile(&histogram, 0.99),
     });
-    Ok(Json(Series { step: samples.step, points, bands, operations: operations.collect() }))
+    let operations = operations.collect();
+    Ok(Json(Series { step_seconds: samples.step, points, bands_seconds: bands, operations }))
 }
 
-/// State changes, oldest first.
-#[utoipa::path(get, path = "/events", params(EventFilter), responses((status = 200, body = Vec<Event>)))]
-async fn events(user: User, Query(filter): Query<EventFilter>) -> Result<Json<Vec<Event>>> {
-    user.console.store.events(&filter).await.map(Json)
-}
+list!(Events, items: Event);
+list!(Traces, items: Trace);
 
-/// What users have done through this console, oldest first.
-#[utoipa::path(get, path = "/audit", params(EventFilter), responses((status = 200, body = Vec<Event>)))]
-async fn audit(user: User, Query(filter): Query<EventFilter>) -> Result<Json<Vec<Event>>> {
-    user.console.store.events(&EventFilter { kind: Some(ACTION.to_owned()), ..filter }).await.map(Json)
+/// State changes, oldest first: the lines of `mooseng cluster events --json`.
+#[utoipa::path(get, path = "/cluster/events", params(EventFilter), responses((status = 200, body = Events)))]
+async fn events(user: User, Query(filter): Query<EventFilter>) -> Result<Json<Events>> {
+    Ok(Json(Events { items: user.console.store.events(&filter).await? }))
 }
 
 /// The slowest calls, and what they waited for.
-#[utoipa::path(get, path = "/traces", params(TraceFilter), responses((status = 200, body = Vec<Trace>)))]
-async fn traces(user: User, Query(filter): Query<TraceFilter>) -> Result<Json<Vec<Trace>>> {
-    user.console.store.traces(&filter).await.map(Json)
+#[utoipa::path(get, path = "/debug/trace", params(TraceFilter), responses((status = 200, body = Traces)))]
+async fn traces(user: User, Query(filter): Query<TraceFilter>) -> Result<Json<Traces>> {
+    Ok(Json(Traces { items: user.console.store.traces(&filter).await? }))
 }
 
 /// When the chunk servers will be full: the same as `mooseng cluster capacity --json`.

@@ -7,6 +7,7 @@ use crate::sign_in::{User, redeem};
 use axum::Json;
 use axum::extract::State;
 use mooseng_admin::action::Done;
+use mooseng_admin::timestamp::Timestamp;
 use mooseng_core::identity::Role;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -32,7 +33,7 @@ struct Identity {
     operator: bool,
     /// An auditor may only search the audit log.
     auditor: bool,
-    expires_ms: i64,
+    expires: Timestamp,
 }
 
 /// Exchanges the token after the `#` in a link of `mooseng token create console` for a bearer token.
@@ -48,7 +49,7 @@ async fn identity(user: User) -> Json<Identity> {
         principal: user.sign_in.claims.principal.to_string(),
         operator: user.role() == Role::Operator,
         auditor: user.role() == Role::Auditor,
-        expires_ms: user.sign_in.claims.validity.not_after.0 / 1_000_000,
+        expires: Timestamp::from_nanos(user.sign_in.claims.validity.not_after.0),
     })
 }
 

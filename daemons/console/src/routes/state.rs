@@ -4,10 +4,7 @@ use super::Routes;
 use crate::error::{ConsoleError, Result};
 use crate::service::{self, Top};
 use crate::sign_in::User;
-use crate::views::groups::Group;
 use crate::views::servers::Server;
-use crate::views::sessions::ClientSession;
-use crate::views::slices::Slices;
 use axum::Json;
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::response::Response;
@@ -27,41 +24,23 @@ pub(super) fn routes() -> Routes {
     Routes::default()
         .routes(routes!(top))
         .routes(routes!(servers))
-        .routes(routes!(groups))
         .routes(routes!(slots))
-        .routes(routes!(slices))
-        .routes(routes!(sessions))
         .routes(routes!(live))
 }
 
-/// All metadata and chunk servers, with their load.
-#[utoipa::path(get, path = "/servers", responses((status = 200, body = Vec<Server>)))]
-async fn servers(user: User) -> Json<Vec<Server>> {
-    Json(user.console.recent_snapshot().await.servers.clone())
-}
+list!(Servers, servers: Server);
+list!(SlotLoads, requests_per_second: f32);
 
-/// The metadata groups.
-#[utoipa::path(get, path = "/groups", responses((status = 200, body = Vec<Group>)))]
-async fn groups(user: User) -> Json<Vec<Group>> {
-    Json(user.console.recent_snapshot().await.groups.clone())
+/// All metadata and chunk servers, with their load.
+#[utoipa::path(get, path = "/servers", responses((status = 200, body = Servers)))]
+async fn servers(user: User) -> Json<Servers> {
+    Json(Servers { servers: user.console.recent_snapshot().await.servers.clone() })
 }
 
 /// The requests per second of each of the 4,096 slots.
-#[utoipa::path(get, path = "/slots", responses((status = 200, body = Vec<f32>)))]
-async fn slots(user: User) -> Json<Vec<f32>> {
-    Json(user.console.processes.lock().slot_loads())
-}
-
-/// The slices, by storage class and by the losses that they can bear.
-#[utoipa::path(get, path = "/slices", responses((status = 200, body = Slices)))]
-async fn slices(user: User) -> Json<Slices> {
-    Json(user.console.recent_snapshot().await.slices.clone())
-}
-
-/// The sessions of all clients, the busiest first.
-#[utoipa::path(get, path = "/sessions", responses((status = 200, body = Vec<ClientSession>)))]
-async fn sessions(user: User) -> Json<Vec<ClientSession>> {
-    Json(user.console.recent_snapshot().await.sessions.clone())
+#[utoipa::path(get, path = "/slots", responses((status = 200, body = SlotLoads)))]
+async fn slots(user: User) -> Json<SlotLoads> {
+    Json(SlotLoads { requests_per_second: user.console.processes.lock().slot_loads() })
 }
 
 /// A WebSocket. It sends the whole state as a JSON object, and then each second the members that have changed.

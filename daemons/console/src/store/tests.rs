@@ -51,7 +51,10 @@ fn old_samples_are_merged_without_losing_operations_or_percentiles() {
         assert_eq!(counts(&store, 60, START + 300).await, [], "the finer samples are deleted");
         let hour =
             store.samples("chunk", START..START + 1, 3_600, START).await.unwrap().points[&START].load();
-        assert!(hour.p90 <= Some(0.001) && hour.p99 > Some(0.45) && hour.cores == 0.5, "{hour:?}");
+        assert!(
+            hour.p90_seconds <= Some(0.001) && hour.p99_seconds > Some(0.45) && hour.cores == 0.5,
+            "{hour:?}"
+        );
     });
 }
 
@@ -73,7 +76,7 @@ fn a_thousand_servers_add_up_and_stay_within_the_size_limit() {
         store.compact(START + 20, limit).await.unwrap();
         assert!(store.bytes().await.unwrap() <= limit);
         let sums = store.samples("chunk", START..START + 20, 1, START + 20).await.unwrap().points;
-        assert_eq!((sums.get(&START), sums[&(START + 19)].load().operations), (None, 100_000.0));
+        assert_eq!((sums.get(&START), sums[&(START + 19)].load().operations_per_second), (None, 100_000.0));
     });
 }
 
@@ -104,13 +107,16 @@ fn a_follower_misses_no_event_and_a_hanging_call_is_kept_once() {
             .write(&Batch { events, traces: [1, 9, 5].map(trace).into(), ..Batch::default() })
             .await
             .unwrap();
-        for (after, text, expected) in
-            [(None, "", &[4, 5][..]), (Some(1), "", &[2, 3]), (None, "number 3", &[3]), (None, "%", &[])]
-        {
+        for (after, text, expected) in [
+            (None, "", &["4", "5"][..]),
+            (Some(1), "", &["2", "3"]),
+            (None, "number 3", &["3"]),
+            (None, "%", &[]),
+        ] {
             let filter =
                 EventFilter { after, text: Some(text.into()), limit: Some(2), ..EventFilter::default() };
             assert_eq!(
-                Vec::from_iter(store.events(&filter).await.unwrap().iter().map(|event| event.id)),
+                Vec::from_iter(store.events(&filter).await.unwrap().into_iter().map(|event| event.id)),
                 expected
             );
         }

@@ -3,9 +3,8 @@
 use crate::cluster::{ClusterView, commit_of, replicas};
 use mooseng_admin::groups::{GroupSummary, summaries};
 use serde::Serialize;
-use utoipa::ToSchema;
 
-#[derive(Clone, Serialize, ToSchema)]
+#[derive(Clone, Serialize)]
 pub(crate) struct Group {
     #[serde(flatten)]
     summary: GroupSummary,
@@ -15,12 +14,12 @@ pub(crate) struct Group {
     replicas: Vec<Replica>,
 }
 
-#[derive(Clone, Serialize, ToSchema)]
+#[derive(Clone, Serialize)]
 pub(crate) struct Replica {
     server: u64,
-    votes: bool,
+    voter: bool,
     /// The committed entries that it has not applied.
-    lag: u64,
+    lag_entries: u64,
 }
 
 pub(crate) fn list(view: &ClusterView) -> Vec<Group> {
@@ -29,12 +28,11 @@ pub(crate) fn list(view: &ClusterView) -> Vec<Group> {
         let own = all.remove(&summary.group).unwrap_or_default();
         let replicas = own.iter().map(|(server, replica)| Replica {
             server: *server,
-            votes: summary.has_voter(*server),
-            lag: commit_of(&own).saturating_sub(replica.applied),
+            voter: summary.has_voter(*server),
+            lag_entries: commit_of(&own).saturating_sub(replica.applied),
         });
         Group {
             term: own.values().map(|replica| replica.term).max().unwrap_or(0),
-
             entries_per_second: view.entry_rates.get(&summary.group).copied(),
             replicas: replicas.collect(),
             summary,

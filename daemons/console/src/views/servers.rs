@@ -6,6 +6,7 @@ use crate::records::role_of;
 use mooseng_admin::disks;
 use mooseng_admin::local::is_own_host;
 use mooseng_admin::status::state_name;
+use mooseng_admin::timestamp::Timestamp;
 use mooseng_admin::verdict::drain_state;
 use mooseng_admin::words::liveness_name;
 use mooseng_core::placement::host_of;
@@ -45,7 +46,7 @@ pub(crate) struct Server {
     /// Why the disk has failed.
     fault: Option<String>,
     opened_percent: Option<u32>,
-    scrub_ended_ms: Option<u64>,
+    scrub_ended: Option<Timestamp>,
     /// Such as `alive`, `leader`, `draining`, `no answer`, `opening`, `hung`, `failed`, `silent`, `lost` or `slow disk`.
     pub(crate) state: String,
     pub(crate) in_trouble: bool,
@@ -53,7 +54,7 @@ pub(crate) struct Server {
     disk_bytes: u64,
     disk_free_bytes: u64,
     /// These two are null until all groups have counted.
-    parts: Option<u64>,
+    parts_expected: Option<u64>,
     part_bytes: Option<u64>,
     /// The progress of a drain, in words.
     drain: Option<String>,
@@ -117,11 +118,11 @@ fn chunk_server(view: &ClusterView, chunk: &ChunkServerHealth) -> Server {
         process_source: Some(format!("chunk/{}", chunk.process)),
         fault: disks::fault(chunk).map(str::to_owned),
         opened_percent: disks::opened_percent(chunk),
-        scrub_ended_ms: disks::scrub_ended_seconds(chunk).map(|seconds| seconds.saturating_mul(1_000)),
+        scrub_ended: disks::scrub_ended(chunk),
         state: state.to_owned(),
         disk_bytes: chunk.total,
         disk_free_bytes: chunk.free,
-        parts: is_counted.then_some(chunk.parts_expected),
+        parts_expected: is_counted.then_some(chunk.parts_expected),
         part_bytes: is_counted.then_some(chunk.part_bytes),
         drain: drain_state(&view.report, chunk).map(|(_, text)| text),
         maintenance_ms_left: chunk.maintenance_ms_left,
@@ -143,7 +144,7 @@ fn unlisted(process: &Process) -> Option<Server> {
 /// The mean disk time from which a server of this role counts as slow.
 fn slow_seconds(processes: &BTreeMap<String, Process>, role: &str) -> f32 {
     let peers = processes.values().filter(|process| role_of(&process.source) == role);
-    let mut means: Vec<f32> = peers.filter_map(|process| process.load.disk_mean).collect();
+    let mut means: Vec<f32> = peers.filter_map(|process| process.load.disk_mean_seconds).collect();
     means.sort_by(f32::total_cmp);
     let median = means.get(means.len().saturating_sub(1) / 2).unwrap_or(&0.0);
     SLOW_SECONDS_MIN.max(median * SLOW_FACTOR_MIN)
@@ -170,8 +171,8 @@ pub(crate) fn list(view: &ClusterView, processes: &BTreeMap<String, Process>) ->
         }
         server.process = processes.get(server.process_source.as_ref().unwrap_or(&server.source)).cloned();
         let load = server.process.as_ref().map(|process| process.load).unwrap_or_default();
-        server.slow_disk =
-            load.disk_busy >= SLOW_BUSY_MIN && load.disk_mean >= Some(limits[role_of(&server.source)]);
+        server.slow_disk = load.disk_busy >= SLOW_BUSY_MIN
+            && load.disk_mean_seconds >= Some(limits[role_of(&server.source)]);
         if server.slow_disk && GOOD_STATES.contains(&server.state.as_str()) {
             server.state = "slow disk".to_owned();
         }

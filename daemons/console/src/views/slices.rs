@@ -6,27 +6,20 @@ use mooseng_admin::classes::{self, Class};
 use mooseng_admin::history;
 use mooseng_admin::keys::Keys;
 use mooseng_admin::metaloggers::RestorePoints;
+use mooseng_admin::status::SliceTotals;
+use mooseng_admin::timestamp::Timestamp;
 use mooseng_core::class::StorageClass;
 use mooseng_net::proto::admin::LeaderReport;
 use serde::Serialize;
-use utoipa::ToSchema;
 
-#[derive(Clone, Serialize, ToSchema)]
+#[derive(Clone, Serialize)]
 pub(crate) struct Slices {
-    /// If false, some group has not counted its slices, and all sums are null.
+    /// If false, some group has not counted its slices, and the totals are missing.
     counted: bool,
     /// The metadata groups that do not answer.
     silent_groups: Vec<u64>,
-    live: Option<u64>,
-    under_replicated: Option<u64>,
-    at_risk: Option<u64>,
-    unreadable: Option<u64>,
-    repairing: Option<u64>,
-    /// The parts that this leader has rebuilt.
-    repaired: Option<u64>,
-    repair_ms_left: Option<u64>,
-    bytes: Option<u64>,
-    dead_bytes: Option<u64>,
+    #[serde(flatten)]
+    totals: Option<SliceTotals>,
     kinds: Vec<SliceKind>,
     /// Null while a group does not answer.
     classes: Option<Vec<Class>>,
@@ -35,7 +28,7 @@ pub(crate) struct Slices {
     /// As in `mooseng status --json`.
     buckets: Vec<BucketUse>,
     /// The time of the last complete backup.
-    backup_ms: Option<i64>,
+    backup_time: Option<Timestamp>,
     backup_running: bool,
     /// The restore points, as in `mooseng status --json`.
     points: RestorePoints,
@@ -47,7 +40,7 @@ pub(crate) struct Slices {
     keys: Option<Keys>,
 }
 
-#[derive(Clone, Serialize, ToSchema)]
+#[derive(Clone, Serialize)]
 pub(crate) struct SliceKind {
     class: String,
     /// How many parts a complete slice of this class can lose.
@@ -59,8 +52,6 @@ pub(crate) struct SliceKind {
 }
 
 pub(crate) fn of(report: &LeaderReport) -> Slices {
-    let counts = report.slices.unwrap_or_default();
-    let total = |sum: u64| report.slices.is_some().then_some(sum);
     let kinds = report.slice_kinds.iter().filter_map(|count| {
         let class = StorageClass::from_raw(count.kind?.class)?;
         Some(SliceKind {
@@ -75,20 +66,14 @@ pub(crate) fn of(report: &LeaderReport) -> Slices {
     Slices {
         counted: report.slices.is_some(),
         silent_groups: report.silent_groups.clone(),
-        live: total(counts.live),
-        under_replicated: total(counts.under_replicated),
-        at_risk: total(counts.at_risk),
-        unreadable: total(counts.unavailable.saturating_add(counts.lost)),
-        repairing: total(counts.repairing),
-        repaired: total(report.repaired),
-        repair_ms_left: report.repair_ms_left,
-        bytes: total(report.bytes),
-        dead_bytes: total(report.bytes_dead),
+        totals: SliceTotals::of(report),
         kinds: kinds.collect(),
         classes: classes::complete_summaries(report),
         buckets: mooseng_admin::buckets::list(report),
         class_warnings: mooseng_admin::classes::warnings(report).into_iter().map(|(_, text)| text).collect(),
-        backup_ms: backup.filter(|backup| backup.index != 0).map(|backup| backup.time / 1_000_000),
+        backup_time: backup
+            .filter(|backup| backup.index != 0)
+            .map(|backup| Timestamp::from_nanos(backup.time)),
         backup_running: backup.is_some_and(|backup| backup.running),
         points: RestorePoints::of(report),
         kept: Kept::of(report),

@@ -34,8 +34,8 @@ function start({ directory, benchmarks }) {
     ],
     verb: "Start",
     command: (values) => `bench run ${chosen(values).join(",")} ${quoted(directory)} --profile ${values.profile}`,
-    call: (values) => ["POST", "bench/runs", { benchmarks: chosen(values), profile: values.profile }],
-    then: (id) => go(link(`/bench/${id}`)),
+    call: (values) => ["POST", "bench/run", { benchmarks: chosen(values), profile: values.profile }],
+    then: ({ ids: [id] }) => go(link(`/bench/${id}`)),
   });
 }
 
@@ -47,7 +47,7 @@ async function download(run, format) {
 }
 
 function importRuns() {
-  const show = (ids) => {
+  const show = ({ ids }) => {
     reloadAll();
     toast(`Imported ${count(ids.length, "new run")}`);
     if (ids.length) go(link(`/bench/${ids.at(-1)}`));
@@ -122,7 +122,7 @@ function trend({ name, unit, target, machine, profile, points: all }) {
     stepped ? anchor(`/bench/${stepped.run}`, {}, badge(level, `${word} since ${place(stepped)}`)) : h("small", `no step in ${points.length} runs`));
 }
 
-function trends(histories) {
+function trends({ histories }) {
   const long = histories.filter(({ points }) => points.length > 1);
   return long.length ? limited("trends", long, 12, (first) => h(".body.trends", first.map(trend))) : empty("Repeat a run to see how its figures change.");
 }
@@ -141,14 +141,14 @@ const running = ({ id, progress }) =>
   notice("info", `run ${id} is at ${progress.benchmark || "its start"}: ${progress.step}`, h(".share", bar(progress.fraction), percent(progress.fraction)));
 
 export default function bench(id) {
-  const offer = resource("bench/list", {}, 3).value;
+  const offer = resource("bench/ls", {}, 3).value;
   const hint = "To start runs here, set `bench-directory` under `[console]`.";
   const stop = () => request("DELETE", "bench/runs").then(reloadAll, showError);
   return [
     h(".toolbar", h("p.muted", prose(`Runs of \`mooseng bench\` appear here too. ${offer && !offer.directory ? hint : ""}`)),
       h(".buttons", action("Import", importRuns),
         offer?.directory && (offer.running ? action("Stop the run", stop) : action("Start a benchmark", () => start(offer))))),
-    loaded(resource("bench/runs", {}, 1), (runs) => !runs.length
+    loaded(resource("bench/runs", {}, 1), ({ runs }) => !runs.length
       ? card("Runs", null, empty("There are no results yet. `mooseng bench run` makes some within two minutes."))
       : [
         runs.filter((run) => run.state === "running" && run.progress).map(running),

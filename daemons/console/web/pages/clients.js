@@ -11,7 +11,7 @@ import { LOAD_COLUMNS, action, actionColumn, anchor, badge, card, choice, client
 const KINDS = [["", "Mounts and commands"], ["workers", "Compaction workers"]];
 
 function sessions() {
-  const isWorker = (row) => row.principal.startsWith("chunk/");
+  const isWorker = (row) => (row.principal ?? "").startsWith("chunk/");
   const chosen = state.live.sessions.filter((row) => isWorker(row) === (parameter("show") === "workers"));
   const rows = chosen.filter((row) => contains(parameter("q"), [clientName(row), row.principal, row.address, row.session]));
   if (!rows.length) return empty("There is no such session. `mooseng mount DIRECTORY` opens one.");
@@ -56,7 +56,7 @@ function tokenTable({ tokens: rows }) {
 export default () => fromLeader(
   state.user.operator && parameter("session") && sessionHoldings(parameter("session")),
   card("Sessions", ["the busiest first", choice("Kind", "show", KINDS), filter("Host, principal or address")], sessions()),
-  state.user.operator && state.live.health.leaderless_since_ms == null && [
+  state.user.operator && !state.live.health.leaderless && [
     card("Exports", action("Grant access", () => grant("/")), loaded(resource("export/ls"), exportTable)),
     card("Tokens", action("Add a user", addUser), loaded(resource("token/ls"), tokenTable)),
   ]);

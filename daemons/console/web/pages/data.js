@@ -4,7 +4,7 @@ import { defineClass } from "../actions.js";
 import { resource } from "../api.js";
 import { drawing, key } from "../charts.js";
 import { h } from "../dom.js";
-import { count, date, dateTime, duration, number, parseSize, size, sum } from "../format.js";
+import { count, date, dateTime, duration, inSeconds, number, parseSize, size, sum, toSeconds } from "../format.js";
 import { link, parameter, state } from "../state.js";
 import { action, actionColumn, anchor, badge, bar, card, choice, empty, facts, figure, filter, fromLeader, fullness, loaded, notice, prose, table } from "../widgets.js";
 
@@ -71,7 +71,7 @@ function pools() {
   return all.length > 1 && card("Pools", "the disks with each label", table("pools", all, [
     { name: "Label", value: (row) => row.label },
     { name: "Used", kind: "wide", cell: (row) => [`${size(row.used_bytes)} of ${size(row.total_bytes)}`, fullness(row.used_bytes / row.total_bytes)] },
-    { name: "Full on", format: date, value: (row) => row.full_at && row.full_at * 1000 },
+    { name: "Full on", format: date, value: (row) => row.full_at && Date.parse(row.full_at) },
   ]));
 }
 
@@ -82,8 +82,8 @@ function tolerance({ data, metadata }) {
     table("tolerance", rows, [{ name: "Of", cell: (row) => h("b", row.name) }, ...["Servers", "Disks", "Hosts", "Racks"].map(column)]));
 }
 
-function repair({ counted, live, repairing, repaired, repair_ms_left, under_replicated, unreadable }) {
-  const complete = live - under_replicated - unreadable;
+function repair({ counted, live, repairing, repaired, repair_ms_left, under_replicated, unavailable, lost }) {
+  const complete = live - under_replicated - unavailable - lost;
   const waiting = complete < live ? badge("warning", "waits for servers") : badge("healthy", "nothing to repair");
   return card("Repair", counted && (repairing ? badge("warning", `${count(repairing, "slice")} to rebuild`) : waiting), facts({
     "Complete slices": counted ? [`${number(complete)} of ${number(live)}`, bar(complete / live)] : "–",
@@ -92,9 +92,9 @@ function repair({ counted, live, repairing, repaired, repair_ms_left, under_repl
   }));
 }
 
-const backup = ({ backup_ms, backup_running }) =>
-  card("Backup", backup_running && badge("info", "running"), backup_ms
-    ? facts({ "Last backup": dateTime(backup_ms), Age: duration(Math.max(state.live.time_ms - backup_ms, 1000) / 1000) })
+const backup = ({ backup_time, backup_running }) =>
+  card("Backup", backup_running && badge("info", "running"), backup_time
+    ? facts({ "Last backup": dateTime(Date.parse(backup_time)), Age: duration(Math.max(Date.parse(state.live.time) - Date.parse(backup_time), 1000) / 1000) })
     : empty("There is no backup yet. `mooseng backup --help` shows how to take one."));
 
 const trashAndSnapshots = ({ kept }) =>
@@ -116,7 +116,8 @@ function encryption({ keys }) {
   ]));
 }
 
-function forecast({ history, growth_bytes_per_day: growth, full_at, planned_full_at }) {
+function forecast({ history: spaces, growth_bytes_per_day: growth, full_at, planned_full_at }) {
+  const history = inSeconds(spaces);
   const last = history.at(-1);
   if (!last) return empty("No chunk server has reported its space.");
   const age = last.time - history[0].time;
@@ -126,10 +127,10 @@ function forecast({ history, growth_bytes_per_day: growth, full_at, planned_full
       Forecast: prose(`It needs a week of history. From ${date((history[0].time + 7 * DAY) * 1000)} on, it is here and in \`mooseng cluster capacity\`.`),
     });
   }
-  const to = Math.min(full_at ?? last.time + age, last.time + 180 * DAY);
+  const to = Math.min(full_at ? toSeconds(full_at) : last.time + age, last.time + 180 * DAY);
   const end = { time: to, total_bytes: last.total_bytes, forecast: Math.max(last.used_bytes + (growth * (to - last.time)) / DAY, 0) };
   const points = [...history, { time: last.time, forecast: last.used_bytes }, end];
-  const when = (time) => h("b", time ? `full on ${date(time * 1000)}` : "not full within ten years");
+  const when = (time) => h("b", time ? `full on ${date(Date.parse(time))}` : "not full within ten years");
   return [
     h(".body.toolbar",
       h("p", `${size(Math.abs(growth))} ${growth < 0 ? "less" : "more"} each day: `, when(full_at),
@@ -161,7 +162,7 @@ export default function data() {
       figure("Reclaimable", size(slices.dead_bytes), "overwritten, not yet compacted"),
       counted("Under-replicated", slices.under_replicated, "warning", "slices that lack a part", "incomplete"),
       counted("At risk", slices.at_risk, "warning", "one failure from unreadable", "at-risk"),
-      counted("Unreadable", slices.unreadable, "error", "slices with too few parts", "unreadable")),
+      counted("Unreadable", slices.counted ? slices.unavailable + slices.lost : null, "error", "slices with too few parts", "unreadable")),
     card("Redundancy", "slices, by how many more servers they can lose", matrix(slices)),
     stages(slices),
     buckets(slices),

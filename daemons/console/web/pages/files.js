@@ -53,7 +53,7 @@ function directory({ entry, entries, next }) {
       { name: "Quota", format: size, value: (row) => row.quota?.bytes },
       { name: "Class", value: (row) => row.class },
       { name: "Owner", value: (row) => `${row.uid}:${row.gid}` },
-      { name: "Modified", format: date, value: (row) => row.modified_ms },
+      { name: "Modified", format: date, value: (row) => Date.parse(row.modified) },
     ])),
   ];
 }
@@ -70,7 +70,7 @@ function part({ server: id, damaged }) {
 const file = ({ slices, more_slices }) =>
   card("Slices", more_slices && `the first ${slices.length}`, !slices.length ? empty("It has no data.") : table("slices", slices, [
     { name: "Slice", cell: (row) => row.slice },
-    { name: "Size", format: size, value: (row) => row.bytes },
+    { name: "Size", format: size, value: (row) => row.length_bytes },
     { name: "Stored size", format: size, value: (row) => row.stored_bytes },
     { name: "Stage", format: number, value: (row) => row.stage },
     { name: "Stored as", cell: (row) => row.class },

@@ -12,7 +12,7 @@ import { action, actionColumn, badge, card, empty, loaded, notice, serverLink, t
 
 const LEVELS = { healthy: "healthy", degraded: "warning" };
 
-const replica = ({ server, votes, lag }) => h("span.chip", `${server}: ${votes ? "" : "standby, "}${lag ? `${number(lag)} behind` : "current"}`);
+const replica = ({ server, voter, lag_entries: lag }) => h("span.chip", `${server}: ${voter ? "" : "standby, "}${lag ? `${number(lag)} behind` : "current"}`);
 
 const columns = () => [
   { name: "Group", cell: ({ group }) => h("b", group) },
@@ -28,7 +28,7 @@ const columns = () => [
   ...actionColumn((group) => group.leader && group.voters_available > 1 && action("Move leader", () => moveLeader(group))),
 ];
 
-function slots(loads) {
+function slots({ requests_per_second: loads }) {
   const most = Math.max(...loads);
   const summary = most ? `The busiest is slot ${loads.indexOf(most)}, with ${number(most)} requests/s.` : "All are idle now.";
   return h(".body", drawing("slot-map", summary, loads), h("small", `Each inode is in one of 4,096 slots. ${summary}`));

@@ -32,7 +32,7 @@ function reason({ level, topic, text }) {
 
 const slowDisk = (server) =>
   notice("warning",
-    `${serverName(server.source)} has a slow disk: an operation takes ${duration(server.process.load.disk_mean)}, far longer than on the others`,
+    `${serverName(server.source)} has a slow disk: an operation takes ${duration(server.process.load.disk_mean_seconds)}, far longer than on the others`,
     button("Show server", `/servers/${server.source}`),
     isChunk(server) && !server.drain && action("Drain", () => drain(server)));
 
@@ -50,10 +50,10 @@ function figures() {
   return h(".figures",
     figure("Disk space used", [size(space?.used_bytes), h("small", ` of ${size(space?.total_bytes)}`)],
       fullness(space?.used_bytes / space?.total_bytes), link("/data")),
-    figure("Read", speed(load.read_bytes), `${number(load.reads)} reads/s`, charts),
-    figure("Write", speed(load.written_bytes), `${number(load.writes)} writes/s`, charts),
-    figure("Operations", `${number(load.operations)}/s`, `from ${count(sessions.filter((one) => one.process).length, "mount")}`, link("/clients")),
-    figure("Latency, p99", duration(load.p99), load.p50 ? `median ${duration(load.p50)}` : "no operations", charts));
+    figure("Read", speed(load.read_bytes_per_second), `${number(load.reads_per_second)} reads/s`, charts),
+    figure("Write", speed(load.written_bytes_per_second), `${number(load.writes_per_second)} writes/s`, charts),
+    figure("Operations", `${number(load.operations_per_second)}/s`, `from ${count(sessions.filter((one) => one.process).length, "mount")}`, link("/clients")),
+    figure("Latency, p99", duration(load.p99_seconds), load.p50_seconds ? `median ${duration(load.p50_seconds)}` : "no operations", charts));
 }
 
 function serverMap() {
@@ -73,24 +73,25 @@ function serverMap() {
 
 function busiest() {
   const mounts = state.live.sessions.filter((session) => session.process).slice(0, 4);
-  const most = Math.max(...mounts.map(({ process }) => process.load.operations));
+  const most = Math.max(...mounts.map(({ process }) => process.load.operations_per_second));
   const row = (session) => {
     const { source, load } = session.process;
     return h(".meter",
       anchor("/performance", { source }, clientName(session)),
-      h("small", `${number(load.operations)} ops/s · ${speed(load.read_bytes + load.written_bytes)}`),
-      bar(load.operations / most));
+      h("small", `${number(load.operations_per_second)} ops/s · ${speed(load.read_bytes_per_second + load.written_bytes_per_second)}`),
+      bar(load.operations_per_second / most));
   };
   return card("Busiest clients", anchor("/clients", {}, "All clients"),
     mounts.length ? h(".body", mounts.map(row)) : empty("No mount reports. Start one with `mooseng mount DIRECTORY`."));
 }
 
 function recentEvents() {
-  const row = ({ level, time_ms, source, kind, message }) =>
+  const isToday = (time) => date(Date.parse(time)) === date(Date.parse(state.live.time));
+  const row = ({ level, time, source, kind, message }) =>
     h(`.event.${level}`, { title: `${level} from ${source}: ${message}` },
-      h("small", (date(time_ms) === date(state.live.time_ms) ? clock : day)(time_ms)), h("span", kind === "console_action" && `${source} `, prose(message)));
+      h("small", (isToday(time) ? clock : day)(Date.parse(time))), h("span", kind === "console_action" && `${source} `, prose(message)));
   return card("Events", anchor("/events", {}, "All events"),
-    loaded(resource("events", { limit: 50 }, 2), (events) => h(".body", newestFirst(events).slice(0, 6).map(row))));
+    loaded(resource("cluster/events", { limit: 50 }, 2), ({ items }) => h(".body", newestFirst(items).slice(0, 6).map(row))));
 }
 
 export default () => [

@@ -39,13 +39,13 @@ function slowCall(trace, path) {
       h("span", path && h("span.name", path), h("small", trace.explanation)),
       h("span.track", trace.stages.map(span))),
     trace.stages.map(step),
-    h("p.body", h("small", `Began ${dateTime(trace.start_ms)} on ${trace.host} · trace ${trace.id}`,
+    h("p.body", h("small", `Began ${dateTime(Date.parse(trace.started))} on ${trace.host} · trace ${trace.id}`,
       trace.inode && [" · ", path ? anchor("/files", { path }, path) : `inode ${trace.inode}`])));
 }
 
 export function slowCalls(source, operation) {
   const legend = [[...STAGE_COLORS].map(([stage, color]) => key(color, stage)), key("faint", "network and other")];
-  return card("Slowest calls", legend, loaded(inRange("traces", { source, operation, limit: 10 }, 5), (traces) => {
+  return card("Slowest calls", legend, loaded(inRange("debug/trace", { source, operation, limit: 10 }, 5), (traces) => {
     const paths = pathsOf(traces);
     return traces.length ? traces.map((trace) => slowCall(trace, paths[trace.inode])) : empty("No call took over 10 ms in this time.");
   }));
@@ -58,8 +58,8 @@ function operationTable({ operations }) {
     { name: "Operation", cell: ({ operation }) => h("a", { href: changed({ operation }) }, operation) },
     { name: "Share of the time", kind: "wide", cell: (row) => h(".share", bar(row.seconds / total), percent(row.seconds / total)) },
     { name: "Calls", format: number, value: (row) => row.count },
-    { name: "p50", format: duration, value: (row) => row.p50 },
-    { name: "p99", format: duration, value: (row) => row.p99 },
+    { name: "p50", format: duration, value: (row) => row.p50_seconds },
+    { name: "p99", format: duration, value: (row) => row.p99_seconds },
   ]);
 }
 

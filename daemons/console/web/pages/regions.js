@@ -82,7 +82,7 @@ function conflictTable({ conflicts: rows }) {
 
 export default function regions() {
   const { regions, health } = state.live;
-  if (!regions) return fromLeader(health.leaderless_since_ms == null && empty("This cluster is in no federation. `mooseng region init NAME` begins one."));
+  if (!regions) return fromLeader(!health.leaderless && empty("This cluster is in no federation. `mooseng region init NAME` begins one."));
   const reasons = health.reasons.filter(({ topic }) => topic === "regions");
   const paths = Object.fromEntries(((state.user.operator && resource("volume/ls", {}, 10).value?.volumes) || []).map(({ volume, name }) => [volume, name]));
   const volumes = regions.volumes.map((row) => ({ ...row, name: paths[row.volume] ?? row.name }));

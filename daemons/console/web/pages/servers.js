@@ -20,18 +20,18 @@ const stateBadges = (server) =>
 const used = (server) => 1 - server.disk_free_bytes / server.disk_bytes;
 const space = ({ disk_bytes, disk_free_bytes }) => (disk_bytes ? `${size(disk_bytes - disk_free_bytes)} of ${size(disk_bytes)} used` : "space unknown");
 const labels = (server) => [server.kind, ...server.labels].filter(Boolean).join(", ");
-const roundTrips = (server) => Object.entries(server.process?.round_trips ?? {}).sort((one, other) => other[1] - one[1]);
+const roundTrips = (server) => Object.entries(server.process?.round_trips_seconds ?? {}).sort((one, other) => other[1] - one[1]);
 
 function expiry({ process }) {
-  const end = process?.certificate_end_ms;
-  return !end ? "–" : end - state.live.time_ms < EXPIRY_WARNING_MS ? badge("warning", date(end)) : date(end);
+  const end = Date.parse(process?.certificate_expires);
+  return !end ? "–" : end - Date.parse(state.live.time) < EXPIRY_WARNING_MS ? badge("warning", date(end)) : date(end);
 }
 
 function rack([name, servers]) {
   const disk = (server) =>
     h("a.meter", { key: server.source, href: link(`/servers/${server.source}`), title: server.path },
       h("b", sentence(serverName(server.source))), stateBadges(server), fullness(used(server)),
-      h("small", space(server)), server.parts != null && h("small", count(server.parts, "part")));
+      h("small", space(server)), server.parts_expected != null && h("small", count(server.parts_expected, "part")));
   const tile = (server) =>
     h("a.disk", {
       key: server.source, class: serverLevel(server), href: link(`/servers/${server.source}`),
@@ -49,7 +49,7 @@ const COLUMNS = [
   { name: "Server", value: (server) => server.source, cell: (server) => serverLink(server.source, server.source) },
   { name: "State", value: (server) => server.state, cell: stateBadges },
   ...LOAD_COLUMNS,
-  loadColumn("Disk time", "disk_mean", duration),
+  loadColumn("Disk time", "disk_mean_seconds", duration),
   { name: "Round trip", format: duration, value: (server) => roundTrips(server)[0]?.[1] },
   loadColumn("CPU", "cores", percent),
   loadColumn("Memory", "memory_bytes", size),
@@ -105,7 +105,7 @@ function details(server) {
     card("Process", anchor("/events", { q: server.source }, "Events"), facts({
       Host: server.rack ? `${server.host}, rack ${server.rack}` : server.host,
       Address: server.address,
-      Started: process ? `${dateTime(process.started_ms)}, as process ${process.pid}` : "does not report",
+      Started: process ? `${dateTime(Date.parse(process.started))}, as process ${process.pid}` : "does not report",
       Build: process?.build,
       "Certificate ends": process && expiry(server),
     })),
@@ -114,11 +114,11 @@ function details(server) {
       Labels: labels(server) || null,
       Fault: server.fault,
       Opened: server.opened_percent != null ? percent(server.opened_percent / 100) : null,
-      "Last scrub": server.scrub_ended_ms && dateTime(server.scrub_ended_ms),
+      "Last scrub": server.scrub_ended && dateTime(Date.parse(server.scrub_ended)),
       Space: [space(server), fullness(used(server))],
       Free: server.disk_bytes ? size(server.disk_free_bytes) : null,
-      Parts: server.parts != null ? `${number(server.parts)}, with ${size(server.part_bytes)}` : null,
-      "Mean operation": duration(process?.load.disk_mean),
+      Parts: server.parts_expected != null ? `${number(server.parts_expected)}, with ${size(server.part_bytes)}` : null,
+      "Mean operation": duration(process?.load.disk_mean_seconds),
     })),
     card("Round trips", null, roundTrips(server).length ? facts(trips) : empty("It has not reported a call to another server.")));
 }

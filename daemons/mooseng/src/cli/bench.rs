@@ -15,7 +15,7 @@ use mooseng_suite::export::text;
 use mooseng_suite::{
     Comparison, Database, Error, ExportFormat, HistoryFilter, Job, Progress, Request, Run, Stop,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -92,7 +92,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     match client::parse::<BenchCommand>(matches)? {
         BenchCommand::Ls => {
             let benchmarks = mooseng_suite::list();
-            options.print(Output { json: to_json(&benchmarks), text: text::benchmarks(&benchmarks) })
+            let text = text::benchmarks(&benchmarks);
+            options.print(Output { json: json!({ "benchmarks": benchmarks }), text })
         }
         BenchCommand::Run(request) => {
             let job = Job::new(request)?;
@@ -201,13 +202,13 @@ async fn compare(database: &Database, run: Option<i64>, other: Option<i64>) -> R
 async fn list_runs(database: &Database) -> Result<Output, CliError> {
     let runs = database.runs(RUNS_LISTED).await?;
     let text = if runs.is_empty() { format!("{NO_RUNS}\n") } else { text::runs(&runs) };
-    Ok(Output { json: to_json(&runs), text })
+    Ok(Output { json: json!({ "runs": runs }), text })
 }
 
 async fn history(database: &Database, filter: HistoryFilter) -> Result<Output, CliError> {
     let histories = database.history(&filter).await?;
     let text = if histories.is_empty() { format!("{NO_RUNS}\n") } else { text::histories(&histories) };
-    Ok(Output { json: to_json(&histories), text })
+    Ok(Output { json: json!({ "histories": histories }), text })
 }
 
 async fn import(database: &Database, files: &[PathBuf]) -> Result<Output, CliError> {
@@ -220,7 +221,8 @@ async fn import(database: &Database, files: &[PathBuf]) -> Result<Output, CliErr
             imported => ids.extend(imported?),
         }
     }
-    Ok(Output { json: to_json(&ids), text: format!("imported {}\n", count(ids.len() as u64, "new run")) })
+    let text = format!("imported {}\n", count(ids.len() as u64, "new run"));
+    Ok(Output { json: json!({ "ids": ids }), text })
 }
 
 fn read_export(path: &Path) -> std::io::Result<Vec<u8>> {

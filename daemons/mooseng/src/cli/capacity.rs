@@ -6,9 +6,8 @@ use super::output::{human_size, long_duration, print_json, print_line};
 use crate::settings::{ByteSize, FromText};
 use clap::Args;
 use mooseng_admin::context::Admin;
+use mooseng_admin::timestamp::Timestamp;
 use mooseng_console::{Capacity, CapacityPlan, Kept, PoolForecast, Question, Spared};
-use mooseng_core::time::WallTime;
-use mooseng_machine::calendar::utc;
 
 /// Forecast when the cluster will be full
 #[derive(Args)]
@@ -54,7 +53,7 @@ fn describe_pool(pool: &PoolForecast) -> String {
 
 fn describe_spared(spared: &Spared) -> Vec<String> {
     let bucket = |(label, bytes): (&String, &u64)| format!("bucket {label}: {} used", human_size(*bytes));
-    let mut lines = Vec::from_iter(spared.buckets.iter().map(bucket));
+    let mut lines = Vec::from_iter(spared.bucket_bytes.iter().map(bucket));
     if spared.compression_saves_bytes > 0 {
         lines.push(format!(
             "compression saves {}, without redundancy",
@@ -71,16 +70,14 @@ fn trend(growth: f64) -> String {
 fn describe_kept(kept: &Kept) -> String {
     let [trash, snapshots] = [kept.trash_bytes, kept.snapshot_bytes].map(human_size);
     let line = format!("the trash holds {trash} and snapshots hold {snapshots}, without redundancy");
-    match kept.backup_bytes {
+    match kept.held_bytes {
         0 => line,
         bytes => format!("{line}\nbackups and restore points hold {}, without redundancy", human_size(bytes)),
     }
 }
 
-fn full_on(time: Option<i64>) -> String {
-    time.map_or("not full within ten years".to_owned(), |seconds| {
-        format!("full on {:.10}", utc(WallTime(seconds.saturating_mul(1_000_000_000))))
-    })
+fn full_on(time: Option<Timestamp>) -> String {
+    time.map_or("not full within ten years".to_owned(), |time| format!("full on {:.10}", String::from(time)))
 }
 
 fn describe(capacity: &Capacity, plan: &CapacityPlan) -> String {
@@ -89,7 +86,7 @@ fn describe(capacity: &Capacity, plan: &CapacityPlan) -> String {
     };
     let used = format!("{} of {} used", human_size(now.used_bytes), human_size(now.total_bytes));
     let Some(growth) = capacity.growth_bytes_per_day else {
-        let time = long_duration(now.time.abs_diff(first.time).saturating_mul(1_000));
+        let time = long_duration(now.time.0.abs_diff(first.time.0));
         return format!("{used}; a forecast needs a week of history, and the console has {time}");
     };
     let trend = trend(growth);

@@ -3,7 +3,7 @@
 mod asking;
 mod certificate;
 
-pub(super) use asking::{Consoles, links, seconds_ago};
+pub(super) use asking::{Consoles, links, time_ago};
 
 use super::client::{self, run_client, with_default_file};
 use super::credential::{self, CREDENTIAL, METADATA};

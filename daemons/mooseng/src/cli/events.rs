@@ -1,6 +1,6 @@
 //! `mooseng cluster events`: the state changes of all processes, as a console has stored them.
 
-use super::console::{Consoles, seconds_ago};
+use super::console::{Consoles, time_ago};
 use super::failure::CliError;
 use super::output::{escaped, print_line};
 use clap::Args;
@@ -9,9 +9,6 @@ use mooseng_admin::context::Admin;
 use mooseng_admin::value::parse_value;
 use mooseng_console::{Event, EventFilter, Question};
 use mooseng_core::env::sleep;
-use mooseng_core::time::WallTime;
-use mooseng_machine::calendar::utc;
-
 use std::time::Duration;
 
 const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
@@ -35,15 +32,15 @@ pub(super) struct EventsOptions {
     json: bool,
 }
 
-pub(super) fn line(Event { time_ms, level, source, message, .. }: &Event) -> String {
-    let time = utc(WallTime(time_ms.saturating_mul(1_000_000)));
+pub(super) fn line(Event { time, level, source, message, .. }: &Event) -> String {
+    let time = String::from(*time);
     escaped(&format!("{time}  {level:7}  {source:9}  {message}"))
 }
 
 pub(super) async fn run(admin: &Admin, options: EventsOptions) -> Result<(), CliError> {
     let mut consoles = Consoles::find(admin).await?;
     let mut filter = EventFilter {
-        from: options.since.map(|time| seconds_ago(&admin.env, time)),
+        since: options.since.map(|time| time_ago(&admin.env, time)),
         after: options.since.and(Some(0)),
         trouble: Some(options.trouble),
         text: options.text,
@@ -54,7 +51,7 @@ pub(super) async fn run(admin: &Admin, options: EventsOptions) -> Result<(), Cli
         for event in &events {
             print_line(if options.json { to_json(event).to_string() } else { line(event) })?;
         }
-        filter.after = events.last().map(|last| last.id).or(filter.after).or(Some(0));
+        filter.after = events.last().and_then(|last| last.id.parse().ok()).or(filter.after).or(Some(0));
         match (events.is_empty(), options.follow) {
             (true, false) => return Ok(()),
             (true, true) => sleep(&admin.env, FOLLOW_PAUSE).await,

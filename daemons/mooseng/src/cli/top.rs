@@ -96,8 +96,10 @@ fn draw(frame: &mut Frame<'_>, top: &Top, history: &VecDeque<Load>) {
     frame.render_widget(Line::from(verdict(top)).fg(color).bold(), title);
     let charts = Layout::horizontal([Fill(1); 3]).split(charts);
     for (index, title) in totals(&top.load).into_iter().enumerate() {
-        let values =
-            history.iter().map(|load| [load.operations, load.read_bytes, load.written_bytes][index] as u64);
+        let values = history.iter().map(|load| {
+            [load.operations_per_second, load.read_bytes_per_second, load.written_bytes_per_second][index]
+                as u64
+        });
         let chart = Sparkline::default().data(values).direction(RenderDirection::RightToLeft);
         let color = [Color::Cyan, Color::Blue, Color::Magenta][index];
         frame.render_widget(chart.block(Block::bordered().title(title)).fg(color), charts[index]);
@@ -115,19 +117,19 @@ fn verdict(top: &Top) -> String {
 
 fn totals(load: &Load) -> [String; 3] {
     [
-        format!("{:.0} ops/s", load.operations),
-        format!("read {}/s", human_size(load.read_bytes as u64)),
-        format!("write {}/s", human_size(load.written_bytes as u64)),
+        format!("{:.0} ops/s", load.operations_per_second),
+        format!("read {}/s", human_size(load.read_bytes_per_second as u64)),
+        format!("write {}/s", human_size(load.written_bytes_per_second as u64)),
     ]
 }
 
 fn row(TopRow { name, detail, load }: &TopRow) -> [String; 8] {
     [
         name.clone(),
-        or_dash(load.map(|load| format!("{:.0}", load.operations))),
-        or_dash(load.map(|load| human_size(load.read_bytes as u64))),
-        or_dash(load.map(|load| human_size(load.written_bytes as u64))),
-        or_dash(load.and_then(|load| load.p99).map(|seconds| format!("{:.1} ms", seconds * 1e3))),
+        or_dash(load.map(|load| format!("{:.0}", load.operations_per_second))),
+        or_dash(load.map(|load| human_size(load.read_bytes_per_second as u64))),
+        or_dash(load.map(|load| human_size(load.written_bytes_per_second as u64))),
+        or_dash(load.and_then(|load| load.p99_seconds).map(|seconds| format!("{:.1} ms", seconds * 1e3))),
         or_dash(load.map(|load| format!("{:.0} %", load.cores * 100.0))),
         or_dash(load.map(|load| human_size(load.memory_bytes as u64))),
         detail.clone(),

@@ -1,6 +1,6 @@
 //! `mooseng debug trace`: the slowest calls, and what they waited for.
 
-use super::console::{Consoles, seconds_ago};
+use super::console::{Consoles, time_ago};
 use super::failure::CliError;
 use super::output::{long_duration, or_dash, path_text, print_line, table};
 use clap::{Args, value_parser};
@@ -11,7 +11,6 @@ use mooseng_admin::value::parse_value;
 use mooseng_console::{Question, Trace, TraceFilter};
 use mooseng_core::env::Net;
 use mooseng_core::identity::Role;
-use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -30,7 +29,7 @@ pub(super) struct TraceOptions {
     /// How many calls to show
     #[arg(long, value_name = "NUMBER", default_value_t = 20, value_parser = value_parser!(u8).range(1..=100))]
     limit: u8,
-    /// Print JSON, with all stages
+    /// Print one JSON object for each call, with all stages
     #[arg(long)]
     json: bool,
 }
@@ -49,18 +48,17 @@ async fn paths(admin: &Admin, traces: &[Trace]) -> BTreeMap<String, String> {
 
 pub(super) async fn run(admin: &Admin, options: TraceOptions) -> Result<(), CliError> {
     let TraceOptions { since, operation, source, limit, json } = options;
-    let from = Some(seconds_ago(&admin.env, since));
-    let filter = TraceFilter { from, to: None, source, operation, limit: Some(limit) };
+    let start = Some(time_ago(&admin.env, since));
+    let filter = TraceFilter { since: start, until: None, source, operation, limit: Some(limit) };
     let traces: Vec<Trace> = Consoles::find(admin).await?.ask(Question::Traces(filter)).await?;
     let paths = paths(admin, &traces).await;
     let path = |trace: &Trace| paths.get(trace.inode.as_ref()?).cloned();
     if json {
-        let objects = traces.iter().map(|trace| {
+        return traces.iter().try_for_each(|trace| {
             let mut object = to_json(&trace);
             object["path"] = to_json(&path(trace));
-            object
+            print_line(object)
         });
-        return print_line(format_args!("{:#}", Value::from_iter(objects)));
     }
     if traces.is_empty() {
         let time = long_duration(since.as_millis() as u64);

@@ -342,7 +342,7 @@ fn eviction_frees_locks_and_leaves_no_stale_cache() {
             stdout(cluster.run(&["cluster", "session", "ls"]))
                 .contains(&format!(" mount {}\n", evicted.point.as_str()))
         );
-        let process = Pid::from_raw(listed["process"].as_i64().expect("a number") as i32).expect("a process");
+        let process = Pid::from_raw(listed["pid"].as_i64().expect("a number") as i32).expect("a process");
         let paused = hangs.then(|| Paused::new(process));
         assert!(stdout(evict(&listed)).contains(" has ended"));
         flock(&waiting, FlockOperation::NonBlockingLockExclusive).expect("the lock is free");

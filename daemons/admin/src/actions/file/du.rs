@@ -18,9 +18,9 @@ pub struct DirectoryUsage {
     files: u64,
     directories: u64,
     bytes: u64,
-    /// The largest comes first.
+    /// Each has these same keys. The largest comes first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schema(no_recursion, required = false)]
+    #[schema(value_type = Vec<Object>, required = false)]
     subdirectories: Vec<DirectoryUsage>,
 }
 

@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 pub struct FileLayout {
     path: String,
     inode: String,
-    size_bytes: u64,
+    bytes: u64,
     class: String,
     chunks: u64,
     extents: Vec<LayoutExtent>,
@@ -31,7 +31,7 @@ impl FileLayout {
         Self {
             path: info.path.clone(),
             inode: info.attr.inode.raw().to_string(),
-            size_bytes: info.attr.size,
+            bytes: info.attr.size,
             class: info.class_name.clone(),
             chunks: info.attr.size.div_ceil(CHUNK_BYTES),
             extents: extents.collect(),

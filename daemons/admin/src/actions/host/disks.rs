@@ -4,6 +4,7 @@ use crate::action::Outcome;
 use crate::context::Admin;
 use crate::disks::trouble;
 use crate::error::Result;
+use crate::timestamp::Timestamp;
 use crate::words::{human_size, liveness_name, or_dash, present, table};
 use clap::Args;
 use mooseng_core::label::DiskKind;
@@ -43,14 +44,14 @@ pub struct ListedDisk {
     path: String,
     kind: Option<&'static str>,
     labels: Vec<String>,
-    total_bytes: u64,
-    free_bytes: u64,
+    disk_bytes: u64,
+    disk_free_bytes: u64,
     part_bytes: u64,
     liveness: &'static str,
     state: &'static str,
     fault: Option<String>,
     opened_percent: Option<u32>,
-    scrub_ended: Option<String>,
+    scrub_ended: Option<Timestamp>,
 }
 
 impl ListedDisk {
@@ -69,8 +70,8 @@ impl ListedDisk {
             path: disk.path.clone(),
             kind: DiskKind::from_raw(disk.kind).map(DiskKind::name),
             labels: disk.labels.split_terminator(',').map(str::to_owned).collect(),
-            total_bytes: disk.total,
-            free_bytes: disk.free,
+            disk_bytes: disk.total,
+            disk_free_bytes: disk.free,
             part_bytes: disk.part_bytes,
             liveness: liveness_name(disk.liveness()),
             state,
@@ -89,8 +90,8 @@ impl ListedDisk {
             self.path.clone(),
             or_dash(self.kind),
             or_dash(present(&self.labels.join(","))),
-            human_size(self.total_bytes),
-            human_size(self.free_bytes),
+            human_size(self.disk_bytes),
+            human_size(self.disk_free_bytes),
             detail.map_or(self.state.to_owned(), |detail| format!("{}: {detail}", self.state)),
         ]
     }

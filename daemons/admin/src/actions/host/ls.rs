@@ -89,7 +89,7 @@ impl ListedHost {
             .map_or(host.address.as_str(), |(host, _)| host);
         let chunk_servers = chunks.iter().map(|(disk, chunk)| HostDisk {
             server: chunk.server,
-            disk: disk.to_string(),
+            name: disk.to_string(),
             path: chunk.path.clone(),
             address: chunk.address.clone(),
             liveness: liveness_name(chunk.liveness()),
@@ -127,7 +127,7 @@ impl ListedHost {
 #[derive(Clone, Serialize, ToSchema)]
 pub struct HostDisk {
     server: u64,
-    disk: String,
+    name: String,
     path: String,
     address: String,
     liveness: &'static str,

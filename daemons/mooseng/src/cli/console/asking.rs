@@ -5,6 +5,7 @@ use crate::cli::output::escaped;
 use mooseng_admin::action::to_json;
 use mooseng_admin::context::{Admin, ClientSettings};
 use mooseng_admin::error::AdminError;
+use mooseng_admin::timestamp::Timestamp;
 use mooseng_console::Question;
 use mooseng_core::env::{Address, sleep};
 use mooseng_machine::RealEnv;
@@ -18,9 +19,8 @@ use std::time::Duration;
 
 const POLL_PAUSE: Duration = Duration::from_millis(100);
 
-/// In seconds since 1970.
-pub(in crate::cli) fn seconds_ago(env: &RealEnv, time: Duration) -> u32 {
-    ((env.clock().wall().0 / 1_000_000_000) as u64).saturating_sub(time.as_secs()) as u32
+pub(in crate::cli) fn time_ago(env: &RealEnv, time: Duration) -> Timestamp {
+    Timestamp((env.clock().wall().0 as u128 / 1_000_000).saturating_sub(time.as_millis()) as i64)
 }
 
 fn route(env: &RealEnv, settings: &ClientSettings) -> LeaderRoute {

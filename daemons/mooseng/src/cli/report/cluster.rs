@@ -1,7 +1,7 @@
 //! Collects what concerns the whole cluster: from all servers, from the leader if there is one, and from a console.
 
 use super::Report;
-use crate::cli::console::{Consoles, seconds_ago};
+use crate::cli::console::{Consoles, time_ago};
 use crate::cli::events;
 use crate::cli::failure::CliError;
 use mooseng_admin::action::to_json;
@@ -97,7 +97,7 @@ async fn ask_console(report: &mut Report, admin: &Admin) -> Result<(), CliError>
     let mut consoles = Consoles::find(admin).await?;
     let mut newest_first = Vec::<Event>::new();
     while newest_first.len() < EVENTS_MAX {
-        let before = newest_first.last().map(|oldest| oldest.id);
+        let before = newest_first.last().and_then(|oldest| oldest.id.parse().ok());
         let filter = EventFilter { before, limit: Some(u8::MAX), ..EventFilter::default() };
         let page: Vec<Event> = consoles.ask(Question::Events(filter)).await?;
         if page.is_empty() {
@@ -108,7 +108,7 @@ async fn ask_console(report: &mut Report, admin: &Admin) -> Result<(), CliError>
     let lines = newest_first.iter().rev().map(|event| events::line(event) + "\n");
     report.texts.insert("events.log".to_owned(), lines.collect());
     let filter = TraceFilter {
-        from: Some(seconds_ago(&admin.env, SLOW_CALLS_AGE_MAX)),
+        since: Some(time_ago(&admin.env, SLOW_CALLS_AGE_MAX)),
         limit: Some(100),
         ..TraceFilter::default()
     };

@@ -1,5 +1,7 @@
 //! Pins the tree of `--help`, the settings and the API, as pages of the manual. `INSTA_UPDATE=always` rewrites them.
 
+mod replies;
+
 use clap::Command;
 use mooseng_admin::action::to_json;
 use mooseng_admin::error::ErrorCode;
@@ -133,9 +135,11 @@ equals `GET /api/v1/snapshot/ls?path=/home`. A change is a POST, with the parame
 - A parameter has the name of its flag or argument, with `_` for `-`. Its value is written as on the command line.
 - In a path, `\\xNN` stands for a backslash, and for a byte that is not printable UTF-8.
 - A change that cannot be undone needs `\"yes\": true`. With `\"dry_run\": true`, it returns only its `effect`.
-- For a stream, a command prints one object on each line. The route returns the first 2,000 as `items`, with `complete`.
+- A reply is an object. For a stream, a command prints one object on each line, and the route returns some as `items`:
+  the first 2,000 with `complete`, or as many as its `limit`.
 - A command that reports its progress, such as `host join`, prints each sentence as the `message` of such an object.
-- IDs of 64 bits are strings. Later releases only add keys.
+- IDs of 64 bits are strings. Points in time are RFC 3339, in UTC. Other numbers are counts, or their key has their unit.
+- Later releases only add keys, except below `debug` and `bench`.
 - An operator may use every route.
 
 ## Errors
