@@ -48,7 +48,7 @@ export function limited(name, items, least, show) {
  * Each column has a `name` and a `cell` function. With a `value` function, it can be sorted; with a `format` too, it
  * holds numbers. The URL holds the order. `id` keeps a row's buttons with their row when the order changes.
  */
-export function table(name, rows, columns, id) {
+export function table(name, rows, columns, id, shown = ROWS) {
   const order = `${name}-by`;
   const sorted = columns.find((column) => column.value && column.name === parameter(order));
   const compare = (one, other) => (sorted.format ? (other ?? -1) - (one ?? -1) : one.localeCompare(other, "en", { numeric: true }));
@@ -58,7 +58,7 @@ export function table(name, rows, columns, id) {
     h("th", { class: kind(column), "aria-sort": column === sorted && (column.format ? "descending" : "ascending") },
       column.value ? h("a", { href: changed({ [order]: column === sorted ? null : column.name }) }, column.name) : column.name);
   const cell = (column, row) => h("td", { class: kind(column) }, column.cell ? column.cell(row) : (column.format ?? String)(column.value(row)));
-  return limited(`${name}-rows`, all, ROWS, (first) =>
+  return limited(`${name}-rows`, all, shown, (first) =>
     h(".scroll", { tabindex: 0, role: "group", "aria-label": name },
       h("table",
         h("thead", h("tr", columns.map(heading))),

@@ -14,6 +14,8 @@ import { slowCalls } from "./performance.js";
 const EXPIRY_WARNING_MS = 7 * 86400e3;
 /** A host with more disks shows them as a row, and has bars only for the first ones in trouble. */
 const BARS_MAX = 2;
+/** The tables of hosts and disks begin with so many rows, because the page has two further views of them. */
+const LISTED_ROWS = 16;
 
 const stateBadges = (server) =>
   h("span.badges", badge(serverLevel(server), server.state), serverOrders(server).map((order) => badge("info", order)));
@@ -91,8 +93,8 @@ function all() {
     silenceNotice(servers),
     servers.length === 0 ? empty("No server matches. `mooseng token create host` adds a host.") : [
       limited("racks", columns, 8, (first) => h(".racks", first.map(rack))),
-      card("Hosts", null, table("hosts", [...Map.groupBy(servers, (server) => server.host)], HOST_COLUMNS, ([host]) => host)),
-      card("Disks", null, table("all-disks", servers.filter(isChunk), DISK_COLUMNS, (disk) => disk.source)),
+      card("Hosts", null, table("hosts", [...Map.groupBy(servers, (server) => server.host)], HOST_COLUMNS, ([host]) => host, LISTED_ROWS)),
+      card("Disks", null, table("all-disks", servers.filter(isChunk), DISK_COLUMNS, (disk) => disk.source, LISTED_ROWS)),
       card("Load", "during the last 10 seconds", table("servers", servers, COLUMNS, (server) => server.source)),
     ],
   ];
