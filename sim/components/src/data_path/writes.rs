@@ -12,6 +12,7 @@ use mooseng_client::ClientError;
 use mooseng_client::data::{DataError, ListedServer, SliceRange, SliceStore, SliceStoreConfig};
 use mooseng_core::class::StorageClass;
 use mooseng_core::extent::SliceInfo;
+use mooseng_core::id::ServerId;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::placement::{Candidate, Placer, host_of};
 use mooseng_core::random::Rng;
@@ -201,9 +202,12 @@ impl WriteTrial {
 
     /// Draining servers, and then unhealthy ones, get parts only if there are too few others.
     fn preferred(&self, parts: usize) -> Servers {
-        let healthy = &self.healthy() & &self.servers(has_space);
-        let staying = &healthy - &self.servers(|listed| listed.draining);
-        [staying, healthy].into_iter().find(|tier| tier.len() >= parts).unwrap_or(self.servers(has_space))
+        let tiers = [self.staying(), &self.healthy() & &self.servers(has_space)];
+        tiers.into_iter().find(|tier| tier.len() >= parts).unwrap_or(self.servers(has_space))
+    }
+
+    fn staying(&self) -> Servers {
+        &self.healthy() & &self.servers(|listed| has_space(listed) && !listed.draining)
     }
 
     async fn write(&mut self) -> Checked<Option<SliceInfo>> {
@@ -214,6 +218,7 @@ impl WriteTrial {
         let (parts, needed) = (slice.parts.len(), usize::from(slice.class.parts_to_commit()));
         let (preferred, with_space, began) =
             (self.preferred(parts), self.servers(has_space), self.driver.now());
+        let staying = self.staying();
         let is_full = with_space.len() < needed.min(self.peers.count as usize);
         ensure!(
             self.store.is_full(slice.class.into()) == is_full,
@@ -249,16 +254,16 @@ impl WriteTrial {
             Err(error) => return self.check_error(&slice, &error, took).map(|()| None),
         };
         let used = self.check_parts(&slice, &info)?;
-        let late = &self.servers(|listed| listed.alive && !listed.draining && has_space(listed)) - &accepting;
         let count = parts.min(accepting.len());
-        if accepting.len() >= needed && self.may_wait(&slice, &accepting, &(&preferred - &accepting), &late) {
-            // The slice waits for a late server in an emptier rack or host. Each round has its own preferences.
-            ensure!(used.len() >= count, "{accepting:?} accept parts, but only {used:?} have one");
+        if accepting.len() >= needed && self.may_wait(&slice, Vec::new(), &preferred, &accepting) {
+            // Each round has its own preferences, and only the best servers are among them every time.
+            let sure = &accepting & &staying;
+            ensure!(used.len() >= parts.min(sure.len()), "{sure:?} accept parts, but only {used:?} have one");
         } else if accepting.len() >= needed {
             ensure!(called.is_subset(&preferred), "{called:?} get parts, but {preferred:?} are preferred");
             ensure!(used.len() == count, "{accepting:?} accept parts, but only {used:?} have one");
             // With shared hosts, the order of the failures matters.
-            let best = self.best(&slice, &accepting, count);
+            let best = Servers::from_iter(self.place(&slice, &[], &accepting).into_iter().take(count));
             ensure!(
                 used == best || (self.shares_hosts && called != used),
                 "parts are on {used:?}, not on {best:?}"
@@ -267,31 +272,36 @@ impl WriteTrial {
         Ok(Some(info))
     }
 
-    /// Could a late server give some part an emptier rack or host? That depends on which servers have failed so far.
-    fn may_wait(&self, slice: &ModelSlice, accepting: &Servers, failing: &Servers, late: &Servers) -> bool {
-        let unsure = failing | late;
-        (0..1u32 << unsure.len()).any(|mask| {
-            let tried = unsure.iter().enumerate().filter(|(bit, _)| mask >> bit & 1 == 1);
-            let usable: Servers = accepting.iter().chain(tried.map(|(_, server)| server)).copied().collect();
-            (2..=slice.parts.len().min(usable.len())).any(|count| {
-                let crowding = |among| self.crowding(&self.best(slice, among, count));
-                crowding(&(&usable | late)) < crowding(&usable)
-            })
+    /// Could a part wait for a late server in an emptier rack or host, after the `held` ones have got theirs?
+    /// That depends on the order of the failures, so this tries each.
+    fn may_wait(&self, slice: &ModelSlice, held: Vec<u64>, usable: &Servers, accepting: &Servers) -> bool {
+        let late = &self.servers(|listed| listed.alive && !listed.draining && has_space(listed)) - usable;
+        let mut placed = held.clone();
+        for next in self.place(slice, &held, usable).into_iter().take(slice.parts.len() - held.len()) {
+            if late.iter().any(|server| self.crowding(*server, &placed) < self.crowding(next, &placed)) {
+                return true;
+            }
+            placed.push(next);
+        }
+        placed.iter().filter(|server| !accepting.contains(server)).any(|failed| {
+            let others = placed.iter().copied().filter(|server| server != failed).collect();
+            self.may_wait(slice, others, &(usable - &Servers::from([*failed])), accepting)
         })
     }
 
-    /// How many pairs of these servers share a rack, and how many share a host.
-    fn crowding(&self, servers: &Servers) -> [usize; 2] {
+    /// How many of the `others` share the server's rack, and how many its host.
+    fn crowding(&self, server: u64, others: &[u64]) -> [usize; 2] {
         let source = self.source.lock();
-        let chosen = Vec::from_iter(source.listed.iter().filter(|listed| servers.contains(&listed.server.0)));
-        let pairs = |domain: fn(&ListedServer) -> &str| {
-            chosen.iter().map(|one| chosen.iter().filter(|other| domain(one) == domain(other)).count()).sum()
+        let listed = |server: u64| source.listed.iter().find(|listed| listed.server.0 == server);
+        let sharing = |domain: fn(&ListedServer) -> &str| {
+            others.iter().filter(|other| listed(**other).map(domain) == listed(server).map(domain)).count()
         };
-        [pairs(|listed| &listed.rack), pairs(|listed| host_of(listed.address.as_str()))]
+        [sharing(|listed| &listed.rack), sharing(|listed| host_of(listed.address.as_str()))]
     }
 
-    /// Where the leader would place that many parts of the slice.
-    fn best(&self, slice: &ModelSlice, usable: &Servers, count: usize) -> Servers {
+    /// Where the leader would place further parts of the slice.
+    fn place(&self, slice: &ModelSlice, held: &[u64], usable: &Servers) -> Vec<u64> {
+        let held = Vec::from_iter(held.iter().copied().map(ServerId));
         let listed = &self.source.lock().listed;
         let largest = listed.iter().map(|listed| listed.total).fold(1, u64::max);
         let candidates = listed.iter().map(|listed| Candidate {
@@ -301,8 +311,7 @@ impl WriteTrial {
             weight: if listed.total > 0 { listed.total } else { largest },
         });
         Placer::new(candidates)
-            .place(slice.id, &[], |disk| usable.contains(&disk.server.0))
-            .take(count)
+            .place(slice.id, &held, |disk| usable.contains(&disk.server.0))
             .map(|id| id.0)
             .collect()
     }
