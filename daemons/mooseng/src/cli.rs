@@ -87,10 +87,11 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> u8 {
         return fstab::run(arguments);
     }
     let is_check = failure::is_check(&arguments);
-    let is_mount = arguments.get(1).is_some_and(|word| word == "mount");
+    let first_word = arguments.get(1).and_then(|word| word.to_str()).unwrap_or_default();
+    let is_mount = first_word == "mount";
     let has_json_flag = arguments.iter().any(|word| word == "--json");
     let exit = |code| if is_check && code != 0 { EXIT_UNKNOWN } else { code };
-    let matches = match command().try_get_matches_from(arguments) {
+    let matches = match tree::command_for(first_word).try_get_matches_from(arguments) {
         Ok(matches) => matches,
         Err(error) => return exit(report_usage(&error, has_json_flag)),
     };

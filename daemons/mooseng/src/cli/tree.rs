@@ -123,14 +123,28 @@ pub(super) fn is_first_word(word: &str) -> bool {
 }
 
 pub(super) fn command() -> Command {
+    let program = command_among(|_| true);
+    let template =
+        format!("{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}Options:\n{{options}}\n", overview(&program));
+    program.help_template(template)
+}
+
+/// The parser for a command line with this first word. Building all other branches would take most of a command's time.
+pub(super) fn command_for(first_word: &str) -> Command {
+    if !is_first_word(first_word) {
+        return command();
+    }
+    command_among(|name| name.split(' ').next() == Some(first_word))
+}
+
+fn command_among(is_wanted: impl Fn(&str) -> bool) -> Command {
     let program = Command::new("mooseng")
         .about("A distributed POSIX file system")
         .version(version::version())
         .disable_help_subcommand(true);
-    let program = with_json_flags(with_local_parsers(with_children(program, "")), "");
-    let template =
-        format!("{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}Options:\n{{options}}\n", overview(&program));
-    program.help_template(template)
+    let all = COMMANDS.iter().map(|(name, ..)| *name).chain(ACTIONS.iter().map(|action| action.name));
+    let names = all.filter(|name| is_wanted(name)).collect();
+    with_json_flags(with_local_parsers(with_children(program, &names, "")), "")
 }
 
 fn with_local_parsers(command: Command) -> Command {
@@ -148,15 +162,13 @@ fn with_json_flags(command: Command, words: &str) -> Command {
 }
 
 /// Adds the commands whose words begin with `prefix`.
-fn with_children(mut parent: Command, prefix: &str) -> Command {
-    let names = BTreeSet::from_iter(
-        COMMANDS.iter().map(|(name, ..)| *name).chain(ACTIONS.iter().map(|action| action.name)),
-    );
+fn with_children(mut parent: Command, names: &BTreeSet<&'static str>, prefix: &str) -> Command {
     for name in names {
         let Some(word) = name.strip_prefix(prefix).and_then(|rest| rest.split(' ').next()) else { continue };
         if parent.find_subcommand(word).is_none() {
             let words = format!("{prefix}{word}");
-            parent = parent.subcommand(with_children(node_of(&words).name(word), &format!("{words} ")));
+            parent =
+                parent.subcommand(with_children(node_of(&words).name(word), names, &format!("{words} ")));
         }
     }
     let needs_verb = parent.has_subcommands() && parent.get_positionals().next().is_none();
