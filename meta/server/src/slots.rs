@@ -76,7 +76,13 @@ impl SlotMovesService {
     async fn give_slots(&self, state: State, order: GiveSlots) -> Result<u32, Status> {
         let source = state.layout.group();
         let weigh = |slot| {
-            (slot, GroupWeight { memory: state.slot_memory(slot), load: self.slot_loads.lock().of(slot) })
+            (
+                slot,
+                GroupWeight {
+                    memory: state.lasting_memory(Some(slot)),
+                    load: self.slot_loads.lock().of(slot),
+                },
+            )
         };
         let mut chosen = choose_slots(state.owned_slots().map(weigh).collect(), &order);
         drop(state);

@@ -147,12 +147,12 @@ impl State {
         self.slot_summary(None).records
     }
 
-    /// Estimates the bytes of memory of one slot, in constant time.
-    pub fn slot_memory(&self, slot: Slot) -> u64 {
-        (self.slot_summary(Some(slot)).bytes + self.slot_indexes_bytes(Some(slot))) as u64
+    /// Like [`Self::memory`], for one slot or for all. It leaves out inline data, which stay only for seconds.
+    pub fn lasting_memory(&self, slot: Option<Slot>) -> u64 {
+        (self.slot_summary(slot).bytes + self.slot_indexes_bytes(slot) - self.data.inline_bytes(slot)) as u64
     }
 
-    /// Like [`Self::slot_memory`], for all slots and the staged records.
+    /// Estimates the bytes of memory of all slots and the staged records, in constant time.
     pub fn memory(&self) -> u64 {
         (self.slot_summary(None).bytes + self.slot_indexes_bytes(None) + self.staged.summary().bytes) as u64
     }

@@ -10,7 +10,7 @@ use crate::{Backups, Data, Exports, ExtentKey, ExtentRecord, Scalars, SliceMark,
 use bytes::Bytes;
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::extent::INLINE_BYTES_MAX;
-use mooseng_core::id::{InodeId, SliceId};
+use mooseng_core::id::{InodeId, SliceId, Slot};
 use mooseng_meta_store::keyed_records;
 
 /// Budget overhead per inline slice. Without it, many small slices would use much more memory than the
@@ -33,6 +33,11 @@ impl Data {
     /// How much of their budget inline slices use.
     pub fn inline_memory(&self) -> u64 {
         self.usage().inline + INLINE_RECORD_BYTES * self.inline.len() as u64
+    }
+
+    /// The memory of their records in one slot, or in all.
+    pub(crate) fn inline_bytes(&self, slot: Option<Slot>) -> usize {
+        self.inline.summary_in(slot).bytes
     }
 
     /// The inline slices starting at `from`, each with the index at which it was committed.

@@ -51,7 +51,7 @@ impl Leaders {
     /// The weight of a group that this server leads.
     pub(crate) fn weigh(&self, state: &State) -> GroupWeight {
         GroupWeight {
-            memory: state.memory(),
+            memory: state.lasting_memory(None),
             load: self.slot_loads.lock().sum(|slot| state.layout.owns_slot(slot)),
         }
     }
