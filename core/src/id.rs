@@ -24,6 +24,9 @@ pub const SLOTS: u16 = 4096;
 /// The hashed slots, and after them one for each volume.
 pub const SLOTS_WITH_VOLUMES: u16 = 2 * SLOTS;
 
+/// The directories of a tree lie in one *range* of so many adjacent slots, and slots move in whole ranges if they can.
+pub const RANGE_SLOTS: u16 = 64;
+
 /// An arbitrary part of the hash that places directories. It can never change.
 const SLOT_SALT: u64 = 0xad5;
 /// The upper bit of the kind.
@@ -42,6 +45,11 @@ impl Slot {
 
     pub fn get(self) -> u16 {
         self.0
+    }
+
+    /// The number of its range: see [`RANGE_SLOTS`].
+    pub fn range(self) -> u16 {
+        self.0 / RANGE_SLOTS
     }
 
     #[inline]

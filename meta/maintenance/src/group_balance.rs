@@ -11,7 +11,7 @@ mod tests;
 pub use loads::SlotLoads;
 pub use slots::choose_slots;
 
-use mooseng_core::id::{GroupId, SLOTS};
+use mooseng_core::id::{GroupId, RANGE_SLOTS, SLOTS};
 use mooseng_meta_state::GROUPS_MAX;
 use mooseng_net::proto::groups::{GiveSlots, GroupWeight};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,8 +27,8 @@ const LOAD_ROUNDS: u32 = 6;
 const SURPLUS_ROUNDS: u32 = 12;
 /// Max rounds that a group rests after an order that has moved nothing.
 const REST_ROUNDS_MAX: u64 = 63;
-/// The golden section of the slots. Each round begins its search elsewhere, so no slot blocks the others.
-const STRIDE: u64 = 2_531;
+/// The golden section of the ranges. Each round begins its search elsewhere, so no slot blocks the others.
+const STRIDE: u64 = 39 * RANGE_SLOTS as u64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BalanceConfig {
@@ -200,7 +200,10 @@ impl GroupBalancer {
             steps.clear();
             busy.clear();
         }
-        steps.extend(self.moves(cluster, Measure::Memory, &mut busy));
+        // Any move may divide a tree, so memory is no reason while one group could have it all.
+        if cluster.total(Measure::Memory) > self.config.split.memory {
+            steps.extend(self.moves(cluster, Measure::Memory, &mut busy));
+        }
         steps.extend(resize);
         steps
     }

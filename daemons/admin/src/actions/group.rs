@@ -71,7 +71,7 @@ pub struct NewGroups {
     groups: Vec<u64>,
 }
 
-/// Add a group, and move every second slot of GROUP to it
+/// Add a group, and move half of the slots of GROUP to it
 #[derive(Args)]
 pub struct GroupSplit {
     /// The number of the group
@@ -80,7 +80,9 @@ pub struct GroupSplit {
 
 pub(crate) async fn split(admin: &Admin, options: GroupSplit) -> Result<Outcome<Moved>> {
     let mut mover = Mover::new(admin);
-    let half: BTreeSet<_> = mover.slots_of(options.group).await?.into_iter().skip(1).step_by(2).collect();
+    let slots = mover.slots_of(options.group).await?;
+    // Adjacent slots stay together, and with them most trees.
+    let half = BTreeSet::from_iter(slots.iter().copied().skip(slots.len().div_ceil(2)));
     if half.is_empty() {
         return Err(AdminError::Other(format!(
             "group: {} has fewer than two slots; see `mooseng cluster slot ls`",

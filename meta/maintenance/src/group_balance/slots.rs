@@ -13,12 +13,13 @@ pub fn choose_slots(mut owned: Vec<(Slot, GroupWeight)>, order: &GiveSlots) -> V
     }
     let measure = Measure::of_order(order);
     let wanted = owned.iter().map(|(_, weight)| measure.of(*weight)).sum::<u64>().saturating_sub(order.kept);
-    let mut chosen = Vec::new();
+    let mut chosen: Vec<Slot> = Vec::new();
     let mut sum = GroupWeight::default();
     for (slot, weight) in owned.iter().filter(|(_, weight)| measure.of(*weight) > 0) {
         let next = GroupWeight { memory: sum.memory + weight.memory, load: sum.load + weight.load };
         let fits = order.limit.is_none_or(|limit| next.memory <= limit.memory && next.load <= limit.load);
-        if fits && measure.of(sum) < wanted {
+        let completes_range = chosen.last().is_some_and(|last| last.range() == slot.range());
+        if fits && (measure.of(sum) < wanted || completes_range) {
             chosen.push(*slot);
             sum = next;
         }

@@ -182,7 +182,7 @@ impl TransactionLeader {
             allocates = *placement != state.layout.group() && state.find(*parent, name).is_err();
             if allocates {
                 items.entry(*placement).or_default();
-            } else if let Some(id) = self.allocator.choose(state) {
+            } else if let Some(id) = self.allocator.choose(state, state.home_of_subdirectories(*parent)) {
                 attempt.plan.new_inode = Some(id);
             } else {
                 return self.finish(cx, &change, Err(Obstacle::NoSpace));

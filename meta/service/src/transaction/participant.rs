@@ -120,7 +120,7 @@ impl TransactionLeader {
             return self.send_prepared(cx, call, state.evidence(*intent));
         }
         waiting.is_recalling = false;
-        waiting.prepare.new_inode = waiting.allocates.then(|| self.allocator.choose(state)).flatten();
+        waiting.prepare.new_inode = waiting.allocates.then(|| self.allocator.choose(state, None)).flatten();
         let obstacle = match items_to_lock(state, &waiting.prepare) {
             _ if self.prepares.len() >= WAITING_MAX => Some(Obstacle::Busy),
             _ if waiting.allocates && waiting.prepare.new_inode.is_none() => {

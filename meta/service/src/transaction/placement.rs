@@ -1,11 +1,12 @@
 //! Chooses the group and the id of a new directory. `apply` accepts any unused id, so this policy may change freely.
 
+use mooseng_core::delegation::IdRange;
 use mooseng_core::id::{GroupId, IdKind, InodeId, SLOTS, Slot};
 use mooseng_meta_state::State;
 use std::collections::BTreeMap;
 
 /// Max ids tried in one slot. A group with a single slot needs 4,096 tries on average.
-const TRIES_MAX: u64 = 32 * SLOTS as u64;
+const TRIES_MAX: u32 = 32 * SLOTS as u32;
 
 /// The number of records in each group.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -39,11 +40,7 @@ pub fn place(
 ) -> GroupId {
     let (own, mut overfull) = (state.layout.group(), sizes.overfull());
     overfull.extend(sizes.avoided);
-    // Within one group, a quota needs no allowances.
-    let is_top = parent == InodeId::ROOT
-        || state.namespace.recorded_parent(parent) == Some(InodeId::ROOT)
-            && state.quotas.get(parent).is_none();
-    if !is_top && !overfull.contains(&own) {
+    if !state.is_top_directory(parent) && !overfull.contains(&own) {
         return own;
     }
     drawn.into_iter().find(|group| !overfull.contains(group)).unwrap_or(own)
@@ -65,15 +62,14 @@ impl Allocator {
         Self { region, last_slot: 0, chosen: BTreeMap::new() }
     }
 
-    pub(super) fn choose(&mut self, state: &State) -> Option<InodeId> {
+    /// Prefers the range of `home`.
+    pub(super) fn choose(&mut self, state: &State, home: Option<Slot>) -> Option<InodeId> {
         let slots = (1..=SLOTS).filter_map(|step| Slot::new((self.last_slot + step) % SLOTS));
         let id = slots.filter(|slot| state.layout.owns_slot(*slot)).find_map(|slot| {
             let next = state.next_id(self.region, IdKind::Directory, slot)?.counter();
             let first = self.chosen.get(&slot).map_or(next, |chosen| next.max(chosen + 1));
-            let counters = first..first + TRIES_MAX;
-            let mut ids =
-                counters.map_while(|counter| InodeId::new(self.region, IdKind::Directory, slot, counter));
-            ids.find(|id| state.layout.owns(*id))
+            let first = InodeId::new(self.region, IdKind::Directory, slot, first)?;
+            state.choose_directory_id(IdRange { first, count: TRIES_MAX }, home)
         })?;
         self.last_slot = id.birth_slot().get();
         self.chosen.insert(id.birth_slot(), id.counter());

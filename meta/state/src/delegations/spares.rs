@@ -11,7 +11,7 @@ use mooseng_core::delegation::{BATCH_SPARES_MAX, IdRange};
 use mooseng_core::id::{IdKind, InodeId};
 
 /// How many ids a batch tries, to find those that hash to this group. A restore assumes a bounded rate.
-const TRIED_IDS_MAX: u32 = 4_096;
+const TRIED_IDS_MAX: u32 = 16_384;
 
 impl Delegations {
     pub fn is_spare(&self, directory: InodeId) -> bool {
@@ -35,13 +35,17 @@ impl State {
         let mut spares = Vec::new();
         let Some(region) = self.region_of_ids(ctx, held) else { return spares };
         let mut tries_left = TRIED_IDS_MAX;
+        // The spares of one batch are usually for one tree.
+        let mut home = self.home_of_subdirectories(held);
         while spares.len() < terms.spares.min(BATCH_SPARES_MAX) as usize
             && self.may_hold_more(ctx.session)
             && self.has_spare_ids(held.slot())
             && let Some(first) = self.next_id(region, IdKind::Directory, held.slot())
         {
-            let mut tried = IdRange { first, count: tries_left }.ids();
-            let Some(spare) = tried.find(|id| self.layout.owns(*id)) else { break };
+            let Some(spare) = self.choose_directory_id(IdRange { first, count: tries_left }, home) else {
+                break;
+            };
+            home = home.or(Some(spare.slot()));
             tries_left -= (spare.counter() - first.counter()) as u32 + 1;
             self.namespace.reserve_id(spare);
             self.delegations.add(spare, ctx.session);

@@ -3,7 +3,7 @@
 use super::plan::{EntryChange, NewInode, Planned, TreeChange};
 use crate::apply::ApplyContext;
 use crate::{EntryLookup, Inode, InodeWithAcl, Keyed, Orphan, State, hierarchy, volumes};
-use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::id::InodeId;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::rules::{effects, permission};
 use mooseng_core::namespace::{Acl, AclKind, Answer, Name, Outcome, Refusal};
@@ -94,7 +94,7 @@ pub(super) fn create<'a>(
         return volumes::attach(state, key, name, root);
     }
     let id = match is_directory {
-        true => ctx.new_inode.or_else(|| state.next_id(ctx.region, IdKind::Directory, parent.slot())),
+        true => ctx.new_inode.or_else(|| state.next_directory_id(ctx.region, parent)),
         false => ctx.new_inode.or_else(|| state.next_file_id(ctx.region, parent, directory.version())),
     };
     let Some(id) = id else {

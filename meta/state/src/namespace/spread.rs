@@ -1,4 +1,7 @@
-//! Chooses the slot of a new file. A file never changes its slot, and only whole slots move between groups.
+//! Chooses the slot of a new inode. An inode never changes its slot, and only whole slots move between groups.
+//!
+//! A directory takes a slot in its parent's range, so that a move of slots rarely divides a tree. It does not take the
+//! parent's own slot, because nothing could then part many directories that grow large.
 //!
 //! The first files of a directory share its slot. Later ones take other slots of the same group, in runs, so that a
 //! create needs no transaction and no slot outgrows a group. The runs follow the directory's version, not its size: an
@@ -16,8 +19,44 @@ const RUN_CHANGES: u64 = 1 << 20;
 const STRIDE: u64 = 2_531;
 /// The last ids of a slot are for its own directories.
 const KEPT_IDS: u64 = 1 << 32;
+/// Max ids that are tried for a directory in a given range. If the group has the whole range, it takes 64 on average.
+const NEAR_TRIES_MAX: u32 = 1_024;
+/// A slot is crowded with so many inodes, and so many times the mean of its group.
+const CROWDED_INODES_MIN: usize = 16_384;
+const CROWDED_FACTOR: usize = 4;
 
 impl State {
+    /// Is it the root, or a directory in it without a quota? Their subdirectories begin trees of their own. Within one
+    /// group, a quota needs no allowances.
+    pub fn is_top_directory(&self, directory: InodeId) -> bool {
+        directory == InodeId::ROOT
+            || self.namespace.recorded_parent(directory) == Some(InodeId::ROOT)
+                && self.quotas.get(directory).is_none()
+    }
+
+    /// The slot in whose range new subdirectories belong. `None` if any range will do.
+    pub fn home_of_subdirectories(&self, parent: InodeId) -> Option<Slot> {
+        let inodes = self.namespace.inodes();
+        let own = inodes.summary_of(parent.slot()).records;
+        let mean = || inodes.len() / self.layout.slot_table().slots_of(self.layout.group()).count().max(1);
+        let is_crowded = own >= limit!(CROWDED_INODES_MIN, 4) && own > CROWDED_FACTOR * mean();
+        (!is_crowded && !self.is_top_directory(parent)).then(|| parent.slot())
+    }
+
+    /// The first of these ids for a directory of this group, if possible in the range of `home`.
+    pub fn choose_directory_id(&self, ids: IdRange, home: Option<Slot>) -> Option<InodeId> {
+        let is_near = |id: &InodeId| home.is_none_or(|home| id.slot().range() == home.range());
+        let is_own = |id: &InodeId| self.layout.owns(*id);
+        let near = ids.ids().take(NEAR_TRIES_MAX as usize).filter(is_near).find(is_own);
+        near.or_else(|| ids.ids().find(is_own))
+    }
+
+    pub(super) fn next_directory_id(&self, region: u8, parent: InodeId) -> Option<InodeId> {
+        let first = self.next_id(region, IdKind::Directory, parent.slot())?;
+        let ids = IdRange { first, count: NEAR_TRIES_MAX };
+        Some(self.choose_directory_id(ids, self.home_of_subdirectories(parent)).unwrap_or(first))
+    }
+
     /// The id of the next file for a directory that has had this many changes.
     pub(super) fn next_file_id(&self, region: u8, parent: InodeId, changes: u64) -> Option<InodeId> {
         let home = parent.slot();

@@ -42,7 +42,7 @@ fn mkdir(state: &mut State, parent: InodeId, text: &str, id: Option<InodeId>) ->
 fn chain(state: &mut State, depth: usize) -> Vec<InodeId> {
     let (mut allocator, mut chain) = (Allocator::new(0), vec![InodeId::ROOT]);
     for level in 0..depth {
-        let id = allocator.choose(state);
+        let id = allocator.choose(state, None);
         mkdir(state, chain[level], "d", id);
         chain.extend(id);
     }
