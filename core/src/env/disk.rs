@@ -93,6 +93,11 @@ pub trait File: Send + Sync + 'static {
     /// Up to `len` bytes from `offset`; fewer only where the file ends.
     async fn read_at(&self, offset: u64, len: usize) -> Result<Bytes, DiskError>;
 
+    /// Like [`File::read_at`], for a range that nothing changes or truncates while the result lives. That may save a copy.
+    async fn read_immutable(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
+        self.read_at(offset, len).await
+    }
+
     /// Writes all of `bytes`, growing the file as needed. Other readers see them from now on; a
     /// crash may keep any subset of their sectors until `sync` has returned.
     async fn write_at(&self, offset: u64, bytes: Bytes) -> Result<(), DiskError>;

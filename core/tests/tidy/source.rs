@@ -72,9 +72,13 @@ fn source_has_no_unfinished_work_markers() {
 }
 
 #[test]
-fn only_two_files_are_unsafe() {
+fn only_three_files_are_unsafe() {
     let lint = concat!("unsafe", "_code");
-    let allowed = ["core/src/erasure/x86.rs", "daemons/fuse/src/isolated_writer.rs"];
+    let allowed = [
+        "core/src/erasure/x86.rs",
+        "daemons/fuse/src/isolated_writer.rs",
+        "daemons/machine/src/disk/mapping.rs",
+    ];
     check("Only the files that ARCHITECTURE.md names may use unsafe code.", |path, text| {
         (!allowed.iter().any(|file| path.ends_with(file)) && text.contains(lint))
             .then(|| format!("allows {lint}"))

@@ -5,6 +5,7 @@ mod cache;
 mod file;
 mod host;
 mod kind;
+mod mapping;
 mod path;
 
 pub(crate) use cache::CacheDisk;

@@ -105,9 +105,9 @@ impl PartUpload {
         }
     }
 
-    /// Reads a written range back. `None` if the disk does not return all of it.
+    /// Reads a range back after the last write. `None` if the disk does not return all of it.
     pub async fn read(&self, offset: u32, length: usize) -> Option<Bytes> {
-        self.file.read_at(u64::from(offset), length).await.ok().filter(|bytes| bytes.len() == length)
+        self.file.read_immutable(u64::from(offset), length).await.ok().filter(|bytes| bytes.len() == length)
     }
 
     /// Completes the upload and returns once the part is durable. A separate task does the work, so that

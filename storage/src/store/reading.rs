@@ -263,7 +263,11 @@ impl OpenPart<'_> {
 
     /// Reads exactly `length` bytes of the file. Quarantines the part on an error or a short read.
     async fn read_exact(&self, at: u64, length: usize) -> Result<Bytes, StoreError> {
-        let bytes = self.file.read_at(at, length).await.map_err(|error| self.unreadable(&error))?;
+        let read = match self.entry.location() {
+            Location::Large => self.file.read_immutable(at, length),
+            Location::Segment { .. } => self.file.read_at(at, length),
+        };
+        let bytes = read.await.map_err(|error| self.unreadable(&error))?;
         self.check_not_punched()?;
         if bytes.len() < length { Err(self.quarantine("is truncated")) } else { Ok(bytes) }
     }

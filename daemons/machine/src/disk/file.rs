@@ -1,6 +1,7 @@
 //! Open files, and extents that can be sent to a socket without copying.
 
 use super::host::unless_released;
+use super::mapping::{MAPPED_BYTES_MIN, map};
 use super::{Root, disk_error, fdatasync};
 use crate::RECORDER;
 use crate::pool::{DroppedOn, ThreadPool};
@@ -70,22 +71,23 @@ impl FileInner {
         Ok(Bytes::from(bytes))
     }
 
-    /// Reads the range if it is short, and all of it is in the page cache.
+    /// Reads the range if it is short, and all of it is in the page cache. Never blocks.
     fn read_cached(&self, offset: u64, len: usize) -> Option<Bytes> {
-        if len == 0 || len > CACHED_READ_BYTES_MAX {
+        // The kernel treats offset -1 as the current file position.
+        if len == 0
+            || len > CACHED_READ_BYTES_MAX
+            || i64::try_from(offset.saturating_add(len as u64)).is_err()
+        {
             return None;
         }
         let mut bytes = vec![0; len];
-        self.fill_from_cache(offset, &mut bytes).then(|| Bytes::from(bytes))
-    }
-
-    /// Never blocks. Returns false if the page cache lacks any of the bytes, or the file system lacks RWF_NOWAIT.
-    fn fill_from_cache(&self, offset: u64, buffer: &mut [u8]) -> bool {
-        let len = buffer.len();
-        let mut pieces = [IoSliceMut::new(buffer)];
-        // The kernel treats offset -1 as the current file position.
-        i64::try_from(offset.saturating_add(len as u64)).is_ok()
-            && rustix::io::preadv2(&*self.file, &mut pieces, offset, ReadWriteFlags::NOWAIT) == Ok(len)
+        let read = rustix::io::preadv2(
+            &*self.file,
+            &mut [IoSliceMut::new(&mut bytes)],
+            offset,
+            ReadWriteFlags::NOWAIT,
+        );
+        (read == Ok(len)).then(|| Bytes::from(bytes))
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
@@ -146,6 +148,18 @@ impl RealFile {
         }
     }
 
+    async fn map_or_read(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
+        if len < MAPPED_BYTES_MIN {
+            return self.read(offset, len).await;
+        }
+        self.run(move |handle| {
+            let mapped =
+                timed("read", || map(handle, offset, len)).map_err(|error| handle.disk_error(&error))?;
+            mapped.map_or_else(|| handle.read_at(offset, len), Ok)
+        })
+        .await
+    }
+
     /// Loads a range into the page cache, unless its end is there. Otherwise `sendfile` would wait for the disk in the
     /// middle of a frame: that holds up the connection, and looks like a slow network. The send reports any error.
     async fn prefetch(&self, offset: u64, len: u64) {
@@ -157,7 +171,7 @@ impl RealFile {
             ReadWriteFlags::NOWAIT,
         );
         if cached == Err(rustix::io::Errno::AGAIN) {
-            let load = move |handle: &FileInner| {
+            let load = move |handle: &Arc<FileInner>| {
                 let _ = fadvise(&*handle.file, offset, NonZero::new(len), Advice::WillNeed);
                 handle.read_at(last, 1)
             };
@@ -167,7 +181,7 @@ impl RealFile {
 
     async fn run<T: Send + 'static>(
         &self,
-        job: impl FnOnce(&FileInner) -> Result<T, DiskError> + Send + 'static,
+        job: impl FnOnce(&Arc<FileInner>) -> Result<T, DiskError> + Send + 'static,
     ) -> Result<T, DiskError> {
         let handle = self.0.clone();
         unless_released(
@@ -181,6 +195,12 @@ impl RealFile {
 impl File for RealFile {
     async fn read_at(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
         self.read(offset, len).await.inspect(|bytes| RECORDER.count(Counter::DiskRead, bytes.len() as u64))
+    }
+
+    async fn read_immutable(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
+        self.map_or_read(offset, len)
+            .await
+            .inspect(|bytes| RECORDER.count(Counter::DiskRead, bytes.len() as u64))
     }
 
     async fn write_at(&self, offset: u64, bytes: Bytes) -> Result<(), DiskError> {
@@ -204,7 +224,7 @@ impl File for RealFile {
     }
 
     async fn sync(&self) -> Result<(), DiskError> {
-        self.run(FileInner::sync).await
+        self.run(|handle| handle.sync()).await
     }
 
     async fn uncache(&self, offset: u64, len: u64) {
@@ -260,18 +280,12 @@ impl RealExtent {
     /// Reads up to `len` bytes at `offset` within the extent, for streams without `sendfile`.
     pub async fn read(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
         let len = len.min(usize::try_from(self.len.saturating_sub(offset)).unwrap_or(len));
-        RealFile(self.handle.clone()).read(self.offset.saturating_add(offset), len).await
+        RealFile(self.handle.clone()).map_or_read(self.offset.saturating_add(offset), len).await
     }
 
     /// Reads the whole extent if it is short and in the page cache.
     pub(crate) fn read_cached(&self) -> Option<Bytes> {
         self.handle.read_cached(self.offset, usize::try_from(self.len).ok()?)
-    }
-
-    /// Fills `buffer` from `offset` within the extent. Returns false if that could block.
-    pub(crate) fn fill_from_cache(&self, offset: u64, buffer: &mut [u8]) -> bool {
-        assert!(offset + buffer.len() as u64 <= self.len, "a read past the end of the extent");
-        self.handle.fill_from_cache(self.offset + offset, buffer)
     }
 
     /// Sends the extent, after its first `sent` bytes, to a non-blocking socket. Returns the bytes written.

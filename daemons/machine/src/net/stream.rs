@@ -15,10 +15,8 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, Interest};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
-/// An extent is copied from the page cache in pieces of this size, which stay in the core's cache until they are sent.
-const CACHED_PIECE_BYTES: u64 = 256 << 10;
-/// Other pieces are larger, because each costs a switch to another thread.
-const UNCACHED_PIECE_BYTES: usize = 1 << 20;
+/// Without `sendfile`, an extent is sent in pieces of this size.
+const PIECE_BYTES: usize = 1 << 20;
 
 /// The two directions of a stream.
 pub type Halves<S> = (<S as Streams>::Reader, <S as Streams>::Writer);
@@ -64,16 +62,9 @@ pub(super) async fn copy_extent(
     writer: &mut (impl AsyncWrite + Unpin),
     extent: &RealExtent,
 ) -> io::Result<()> {
-    let mut buffer = vec![0; extent.len().min(CACHED_PIECE_BYTES) as usize];
     let mut sent = 0;
     while sent < extent.len() {
-        let piece = &mut buffer[..(extent.len() - sent).min(CACHED_PIECE_BYTES) as usize];
-        if extent.fill_from_cache(sent, piece) {
-            writer.write_all(piece).await?;
-            sent += piece.len() as u64;
-            continue;
-        }
-        let piece = extent.read(sent, UNCACHED_PIECE_BYTES).await.map_err(io::Error::other)?;
+        let piece = extent.read(sent, PIECE_BYTES).await.map_err(io::Error::other)?;
         if piece.is_empty() {
             return Err(truncated_error());
         }
