@@ -88,8 +88,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// Threads that read FUSE requests. They reply directly if possible, and otherwise spawn a task.
-const THREADS: usize = 2;
 /// Max wait for the FUSE session to end after an unmount.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -335,7 +333,9 @@ fn session_config(source: &str, options: &KernelOptions, checks_permissions: boo
     config.mount_options.extend(checks_permissions.then_some(MountOption::DefaultPermissions));
     config.mount_options.extend(options.for_mount());
     config.acl = if rustix::process::geteuid().is_root() { SessionACL::All } else { SessionACL::Owner };
-    config.n_threads = Some(THREADS);
+    // These threads reply directly if they can, and otherwise spawn a task.
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    config.n_threads = Some((processors / 4).clamp(2, 8));
     config.clone_fd = true;
     config
 }
