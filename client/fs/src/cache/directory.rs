@@ -4,7 +4,7 @@
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{DirEntry, FileKind, Name};
 use mooseng_core::{limit, plant};
-use std::cell::OnceCell;
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
@@ -43,8 +43,8 @@ pub(super) struct CachedDir {
     names_complete: bool,
     /// By cookie, from the start and without a gap. For a name that is in both, `names` decides.
     listing: Vec<DirEntry>,
-    /// The names of the listing. The first lookup builds this, so a program that only lists does not pay for it.
-    listed_names: OnceCell<BTreeMap<Name, InodeId>>,
+    /// Each lookup brings this up to date, so a program that only lists does not pay for it.
+    index: RefCell<ListingIndex>,
     /// Nothing follows the listing.
     listing_complete: bool,
     /// The cookie up to which attributes were prefetched, and the misses since then.
@@ -68,6 +68,21 @@ pub(super) struct CachedDir {
     bytes: usize,
 }
 
+/// The names of the first `length` entries of a listing.
+#[derive(Debug, Default)]
+struct ListingIndex {
+    names: BTreeMap<Name, InodeId>,
+    length: usize,
+}
+
+impl ListingIndex {
+    fn find(&mut self, listing: &[DirEntry], name: &Name) -> Option<InodeId> {
+        self.names.extend(listing[self.length..].iter().map(|entry| (entry.name.clone(), entry.inode)));
+        self.length = listing.len();
+        self.names.get(name).copied()
+    }
+}
+
 impl CachedDir {
     /// A newly created directory.
     pub(super) fn empty() -> Self {
@@ -79,10 +94,11 @@ impl CachedDir {
     }
 
     pub(super) fn find(&self, name: &Name) -> NameState {
-        let listed = || self.listed_names.get_or_init(|| self.listing.iter().map(name_of).collect());
         match self.names.get(name) {
             Some(state) => *state,
-            None if let Some(child) = listed().get(name) => NameState::Present(*child),
+            None if let Some(child) = self.index.borrow_mut().find(&self.listing, name) => {
+                NameState::Present(child)
+            }
             None if self.names_complete => NameState::Absent,
             None => NameState::Unknown,
         }
@@ -181,7 +197,7 @@ impl CachedDir {
                 free.insert(NameState::Present(entry.inode));
             }
         }
-        self.listed_names.take();
+        self.index.take();
         self.listing_complete = false;
     }
 
@@ -223,9 +239,6 @@ impl CachedDir {
         let new = &entries[entries.partition_point(|entry| entry.cookie <= listed_to)..];
         self.bytes += new.iter().map(listed_bytes).sum::<usize>();
         self.listing.extend_from_slice(new);
-        if let Some(names) = self.listed_names.get_mut() {
-            names.extend(new.iter().map(name_of));
-        }
         self.listing_complete = end;
         self.names_complete |= end;
     }
@@ -297,10 +310,6 @@ impl CachedDir {
     }
 }
 
-fn name_of(entry: &DirEntry) -> (Name, InodeId) {
-    (entry.name.clone(), entry.inode)
-}
-
 /// The memory of an entry in the listing and in its index.
 fn listed_bytes(entry: &DirEntry) -> usize {
     2 * ENTRY_BYTES + entry.name.as_bytes().len()
@@ -318,9 +327,10 @@ mod tests {
         let present = NameState::Present(InodeId::ROOT);
         let mut directory = CachedDir::default();
         directory.insert_page(0, &[1, 2].map(entry), false);
-        assert!(directory.listed_names.get().is_none());
+        assert_eq!(directory.index.borrow().length, 0);
         assert_eq!([2, 3].map(|number| directory.find(&name(number))), [present, NameState::Unknown]);
         directory.insert_page(1, &[2, 3].map(entry), true);
+        assert_eq!(directory.index.borrow().length, 2);
         assert_eq!(directory.page(0, 9), Some(([1, 2, 3].map(entry).to_vec(), true)));
         directory.invalidate(&name(1));
         let found = [1, 3, 4].map(|number| directory.find(&name(number)));

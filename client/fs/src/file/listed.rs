@@ -34,8 +34,18 @@ enum FileOrder {
 
 const ORDERS: [FileOrder; 3] = [FileOrder::Listing, FileOrder::Inode, FileOrder::Name];
 
+struct Page {
+    directory: InodeId,
+    cookie: u64,
+    files: Vec<(InodeId, Name)>,
+    is_end: bool,
+}
+
 #[derive(Default)]
 pub(crate) struct ListedFiles {
+    /// Their files get successors only when a walk needs them, so a program that only lists does not pay for that.
+    pages: Vec<Page>,
+    files_in_pages: usize,
     successors: BTreeMap<InodeId, [Option<InodeId>; ORDERS.len()]>,
     /// The directory that was listed last, and its files until the listing ends.
     directory: Option<InodeId>,
@@ -61,22 +71,39 @@ impl ListedFiles {
         is_end: bool,
         now: Instant,
     ) -> Vec<InodeId> {
-        let first = self.record(directory, cookie, files, is_end);
-        if first.is_none() || self.listings_left == 0 || now >= self.walks_until {
+        self.record(directory, cookie, files, is_end);
+        if self.listings_left == 0 || now >= self.walks_until {
             return Vec::new();
         }
-        self.listings_left -= 1;
+        let first = self.link_pages();
+        self.listings_left -= u32::from(first.is_some());
         self.request_from(first)
     }
 
-    /// Like [`Self::list`], without a prefetch. At the end of a listing, returns its first file in the order of the last walk.
+    /// Like [`Self::list`], without a prefetch.
     pub(crate) fn record(
         &mut self,
         directory: InodeId,
         cookie: u64,
         files: impl Iterator<Item = (InodeId, Name)>,
         is_end: bool,
-    ) -> Option<InodeId> {
+    ) {
+        if self.files_in_pages.max(self.pages.len()) >= FILES_MAX {
+            self.pages.clear();
+            self.files_in_pages = 0;
+        }
+        let files = Vec::from_iter(files);
+        self.files_in_pages += files.len();
+        self.pages.push(Page { directory, cookie, files, is_end });
+    }
+
+    /// If the last page ends a listing, returns its first file in the order of the last walk.
+    fn link_pages(&mut self) -> Option<InodeId> {
+        self.files_in_pages = 0;
+        std::mem::take(&mut self.pages).into_iter().fold(None, |_, page| self.link_page(page))
+    }
+
+    fn link_page(&mut self, Page { directory, cookie, files, is_end }: Page) -> Option<InodeId> {
         if self.directory.replace(directory) != Some(directory)
             || cookie == 0
             || self.files.len() >= FILES_MAX
@@ -119,6 +146,7 @@ impl ListedFiles {
 
     /// Records a read at the start of a file. Returns the files to prefetch.
     pub(crate) fn read(&mut self, file: InodeId, now: Instant) -> Vec<InodeId> {
+        self.link_pages();
         // Several orders may fit two files.
         let orders = std::iter::once(self.order).chain(ORDERS);
         let found = self.recent.iter().enumerate().find_map(|(at, earlier)| {
