@@ -1,6 +1,7 @@
 //! Lists the next directories while a program walks a tree. The replies only fill the cache, under its usual rules.
 
 use super::Mount;
+use super::sessions::MountSessions;
 use crate::Answered;
 use crate::file::ListedFiles;
 use mooseng_core::env::timeout;
@@ -15,6 +16,8 @@ use std::time::Duration;
 /// Max entries of a directory that is listed ahead. A walk among larger ones pauses its prefetch.
 const AHEAD_ENTRIES_MAX: u32 = 256;
 const PREFETCH_MAX: Duration = Duration::from_secs(1);
+/// While a tree is being removed, so many levels below a listed directory are listed ahead.
+const REMOVAL_LEVELS: u32 = 2;
 /// A walk ends this long after its last listing.
 const WALK_PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -60,26 +63,52 @@ impl Mount {
     pub(super) fn on_listed(&self, caller: &Caller, page: &ListedPage<'_>) {
         self.open_files.on_listed(page.directory, page.cookie, page.entries, page.is_end);
         let Some(cache) = self.cache() else { return };
+        let ahead =
+            Prefetcher { sessions: self.sessions.clone(), walks: self.walks.clone(), caller: caller.clone() };
+        if page.cookie == 0 && !page.by_lookups {
+            ahead.prepare_removal(page.directory, REMOVAL_LEVELS);
+        }
         for sibling in self.walks.on_listed(page, self.env.clock().now()) {
             if cache.begin_listing_ahead(caller, sibling, page.by_lookups) {
-                self.list_ahead(caller.clone(), sibling);
+                ahead.list(sibling, REMOVAL_LEVELS - 1);
+            }
+        }
+    }
+}
+
+#[derive(Clone)]
+struct Prefetcher {
+    sessions: Arc<MountSessions>,
+    walks: TreeWalks,
+    caller: Caller,
+}
+
+impl Prefetcher {
+    /// If the listed directory is being removed, gets the delegations and so many levels of listings below it.
+    fn prepare_removal(&self, directory: InodeId, levels: u32) {
+        let Some(cache) = self.sessions.cache() else { return };
+        let group = self.sessions.slots.owner_of(directory);
+        let is_owned = self.sessions.slots.owned_by(group);
+        let now = self.sessions.env.clock().now();
+        for child in cache.with_table(group, |table, _| table.prepare_removal(directory, is_owned, now)) {
+            if levels > 0 && cache.begin_listing_ahead(&self.caller, child, false) {
+                self.list(child, levels - 1);
             }
         }
     }
 
-    fn list_ahead(&self, caller: Caller, directory: InodeId) {
+    fn list(&self, directory: InodeId, removal_levels: u32) {
         probe!("a directory is listed ahead");
-        let env = self.env.clone();
-        let sessions = self.sessions.clone();
-        let walks = self.walks.clone();
-        self.env.spawn("read-ahead", async move {
+        let ahead = self.clone();
+        self.sessions.env.spawn("read-ahead", async move {
             let query = Query::ReadDir { directory, cookie: 0, limit: AHEAD_ENTRIES_MAX };
             // A retry could open another session after the mount has closed its last one.
-            let page = async { sessions.current().await?.list_as(&caller, &query).await };
-            let page = timeout(&env, PREFETCH_MAX, Box::pin(page)).await;
+            let page = async { ahead.sessions.current().await?.list_as(&ahead.caller, &query).await };
+            let page = timeout(&ahead.sessions.env, PREFETCH_MAX, Box::pin(page)).await;
             let is_complete =
                 matches!(page, Ok(Ok(Answered { outcome: Ok(Answer::Entries { end: true, .. }), .. })));
-            walks.0.lock().subdirectories.on_prefetched(is_complete);
+            ahead.walks.0.lock().subdirectories.on_prefetched(is_complete);
+            ahead.prepare_removal(directory, removal_levels);
         });
     }
 }

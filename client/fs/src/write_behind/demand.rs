@@ -9,6 +9,8 @@ use std::time::Duration;
 /// Two changes within this time show that more will follow.
 const REPEAT_WITHIN: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
+/// A leader that declines a directory has usually begun to recall the leases on it, which takes about this long.
+const DECLINED_PAUSE_MIN: Duration = Duration::from_millis(4);
 const PAUSE_MAX: Duration = Duration::from_secs(64);
 /// Max directories in each table. A full one starts again.
 const DIRECTORIES_MAX: usize = 4_096;
@@ -31,9 +33,9 @@ struct Backoff {
 }
 
 impl Backoff {
-    fn extend(&mut self, now: Instant) {
+    fn extend(&mut self, pause_min: Duration, now: Instant) {
         let is_recent = now < self.until + PAUSE_MAX;
-        self.pause = if is_recent { (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX) } else { PAUSE_MIN };
+        self.pause = if is_recent { (self.pause * 2).clamp(pause_min, PAUSE_MAX) } else { pause_min };
         self.until = now + self.pause;
     }
 }
@@ -77,19 +79,26 @@ impl Demand {
         self.declined.get(&directory).into_iter().chain(volume).all(|backoff| now >= backoff.until)
     }
 
-    /// The leader has declined or recalled the directory.
-    pub(super) fn back_off(&mut self, directory: InodeId, now: Instant) {
+    pub(super) fn on_declined(&mut self, directory: InodeId, now: Instant) {
+        self.back_off(directory, DECLINED_PAUSE_MIN, now);
+    }
+
+    pub(super) fn on_recalled(&mut self, directory: InodeId, now: Instant) {
+        self.back_off(directory, PAUSE_MIN, now);
+    }
+
+    fn back_off(&mut self, directory: InodeId, pause_min: Duration, now: Instant) {
         if self.declined.len() >= DIRECTORIES_MAX {
             self.declined.clear();
         }
-        self.declined.entry(directory).or_default().extend(now);
+        self.declined.entry(directory).or_default().extend(pause_min, now);
     }
 
     pub(super) fn on_volume_answer(&mut self, volume: VolumeId, has_grant: bool, now: Instant) {
         if has_grant {
             self.declined_volumes.remove(&volume);
         } else {
-            self.declined_volumes.entry(volume).or_default().extend(now);
+            self.declined_volumes.entry(volume).or_default().extend(PAUSE_MIN, now);
         }
     }
 }

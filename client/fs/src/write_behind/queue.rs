@@ -401,7 +401,7 @@ impl Queue {
         for directory in &self.status.recalled {
             if let Some(held) = self.held.get_mut(directory).filter(|held| !held.is_returning) {
                 held.is_returning = true;
-                self.demand.back_off(*directory, now);
+                self.demand.on_recalled(*directory, now);
                 self.totals.recalls += 1;
                 self.wake = None;
             }

@@ -17,6 +17,7 @@ use std::time::Duration;
 const ROOT: &Caller = &Caller::ROOT;
 const SAMPLES: u32 = 15;
 const FILES: u32 = 25;
+const TREE_DIRECTORIES: usize = 21;
 /// Long enough for a mount to get its leases in both groups, and for a move to end.
 const REST: Duration = Duration::from_secs(2);
 /// The last `Resolve` of a series of removals is proposed this late.
@@ -62,8 +63,49 @@ pub(super) async fn sample_all(mut meter: Meter) -> Result<Samples, FsError> {
         }
         walker.close().await?;
     }
+    Box::pin(remove_trees(&mut meter, top)).await?;
     Box::pin(unlink_around_move(&mut meter, top)).await?;
     Ok(meter.samples)
+}
+
+/// Removes trees of small directories. Each lies in one range of slots, so a move would rarely divide it.
+async fn remove_trees(meter: &mut Meter, top: InodeId) -> Result<(), FsError> {
+    let writer = mount(&meter.env).await?;
+    for number in 0..SAMPLES {
+        let mut directories = vec![make_directory(&writer, top, &number.to_string()).await?];
+        for child in 1..TREE_DIRECTORIES {
+            let directory =
+                make_directory(&writer, directories[(child - 1) / 4], &format!("d{child}")).await?;
+            assert_eq!(directory.slot().range(), top.slot().range(), "a tree stays in its range");
+            fill(&writer, directory, 3, &[]).await?;
+            directories.push(directory);
+        }
+    }
+    writer.close().await?;
+    let remover = mount_at(&meter.env, top).await?;
+    for number in 0..SAMPLES {
+        let removal = async {
+            remove_tree(&remover, top, name(&number.to_string())).await?;
+            remover.sync().await
+        };
+        meter.count("remove a tree of 21 directories and 60 files, cold, write-behind", removal).await?;
+    }
+    Ok(remover.close().await?)
+}
+
+/// As `rm -r` does.
+async fn remove_tree(mount: &Mount, parent: InodeId, name: Name) -> Result<(), FsError> {
+    let inode = mount.lookup(ROOT, parent, name.clone()).await?.inode;
+    if inode.kind() == IdKind::File {
+        return mount.change(ROOT, &Op::Unlink { parent, name, expected: None }).await.map(drop);
+    }
+    let handle = mount.opendir(ROOT, inode, true).await?;
+    let entries = mount.readdir_with_attributes(handle, 0, 100).await?;
+    mount.releasedir(handle)?;
+    for (entry, _) in entries.into_iter().filter(|(entry, _)| !entry.is_dot()) {
+        Box::pin(remove_tree(mount, inode, Name::new(entry.name).expect("a listed name"))).await?;
+    }
+    mount.change(ROOT, &Op::Rmdir { parent, name }).await.map(drop)
 }
 
 /// Removes files that are in another slot than their directory, before and after a move parts these slots.

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// A walk ends this long after its lookups have listed a directory, or after it has removed one.
 const WALK_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// Max entries of a directory among which a removal looks for subdirectories.
+const SCANNED_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
 pub(super) struct Walks {
@@ -121,8 +123,27 @@ impl CacheTable {
         }
     }
 
+    /// If a listed directory is in a tree that is being removed, asks for its subdirectories. Returns the first of them.
+    pub(crate) fn prepare_removal(
+        &mut self,
+        directory: InodeId,
+        is_owned: impl Fn(InodeId) -> bool,
+        now: Instant,
+    ) -> Vec<InodeId> {
+        const LISTED_MAX: usize = 8;
+        let parent = self.cached(directory).and_then(|cached| cached.parent);
+        let is_reached = parent.into_iter().chain([directory]).any(|held| self.queue.holds(held));
+        if now >= self.walks.removes_until || !is_reached || directory.volume().is_some() {
+            return Vec::new();
+        }
+        self.ask_ahead(directory, is_owned, now);
+        let children = self.names(directory).into_iter().flat_map(CachedDir::children);
+        let is_local_directory =
+            |child: &InodeId| child.kind() == IdKind::Directory && child.volume().is_none();
+        children.take(SCANNED_MAX).filter(is_local_directory).take(LISTED_MAX).collect()
+    }
+
     fn ask_ahead(&mut self, parent: InodeId, is_owned: impl Fn(InodeId) -> bool, now: Instant) {
-        const SCANNED_MAX: usize = 1_024;
         if !self.queue.may_ask_ahead() {
             return;
         }

@@ -310,7 +310,7 @@ impl Queue {
         for directory in &batch.wanted {
             self.wanted.remove(directory);
             if !self.held.contains_key(directory) {
-                self.demand.back_off(*directory, now);
+                self.demand.on_declined(*directory, now);
             }
         }
         if let Some(volume) = batch.wanted.first().and_then(|directory| directory.volume()) {
