@@ -9,6 +9,7 @@ mod authorizer;
 mod batch;
 pub mod blocks;
 mod buckets;
+mod connections;
 mod encode;
 mod error;
 mod fetch;
@@ -252,6 +253,11 @@ impl SliceStore {
     pub(crate) fn expects_success(&self, class: FileClass) -> bool {
         let Some(SliceTarget { format, pool, .. }) = self.current_target(class) else { return false };
         self.servers.with_table(|table, now| table.expects_success(format.redundancy, pool, now))
+    }
+
+    /// The bytes that have lately moved in this time, to or from any chunk server.
+    pub(crate) fn bytes_moved_in(&self, time: Duration) -> u64 {
+        self.servers.bytes_per_second() / 1_000 * time.as_millis() as u64
     }
 
     /// A low estimate of the bytes of a class that still fit. Without a class, each slice needs all servers.

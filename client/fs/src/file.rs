@@ -131,7 +131,7 @@ impl Default for FileConfig {
             batches_max: 8,
             file_unwritten_max: 64 << 20,
             unwritten_max: 256 << 20,
-            ahead_bytes_max: 8 << 20,
+            ahead_bytes_max: 64 << 20,
             ahead_max: 256 << 20,
             ahead_age: Duration::from_secs(10),
             disk_cache: None,

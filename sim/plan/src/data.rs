@@ -106,7 +106,7 @@ impl Default for DataKnobs {
             batches_max: 8,
             file_unwritten_max: 64 << 20,
             unwritten_max: 256 << 20,
-            read_ahead_bytes_max: 8 << 20,
+            read_ahead_bytes_max: 64 << 20,
             read_ahead_age_ms: 10_000,
             map_age_ms: 1_000,
             grant_batch: 16,

@@ -94,7 +94,7 @@ impl ServerChannels {
                 Ok(_) | Err(_) => break,
             }
         }
-        let moved_at = self.client(server).map(|client| client.channel().traffic().moved_at);
+        let moved_at = self.channels_to(server).iter().map(|channel| channel.traffic().moved_at).max();
         self.change_table(|table, now| {
             table.failed(server, now);
             table.note_contact(server, moved_at.unwrap_or_default(), is_stopped);
@@ -152,7 +152,11 @@ impl Put<'_> {
         };
         let is_empty = start == end || self.source.is_some();
         let body = if is_empty { Body::Empty } else { Body::Checksummed(encoded.bytes.slice(start..end)) };
-        client.put(&request, body, self.servers.deadline(self.server, config.put_timeout)).await
+        let bytes = body.len() as usize;
+        let reply =
+            client.put(&request, body, self.servers.deadline(self.server, config.put_timeout)).await?;
+        self.servers.on_moved(self.server, bytes);
+        Ok(reply)
     }
 
     /// Never returns. Its calls have no body, so they overtake the pieces.

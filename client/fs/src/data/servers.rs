@@ -1,7 +1,8 @@
-//! RPCs to chunk servers, over one channel per process. Translates replies into the types of [`super::fetch`].
+//! RPCs to chunk servers, whose disks share their connections. Translates replies into the types of [`super::fetch`].
 //! Puts are in [`super::putting`].
 
 use super::batch::ReadBatch;
+use super::connections::Connections;
 use super::fetch::{PartData, PartRead, ReadFailure};
 use super::pace::UploadPace;
 use super::table::{ServerList, ServerTable};
@@ -48,13 +49,24 @@ pub(super) struct ServerChannels {
 
 struct ServersState {
     table: ServerTable,
-    channels: BTreeMap<(ServerId, Address), Channel>,
+    channels: BTreeMap<(ServerId, Address), Connections>,
     reported: BTreeSet<PartId>,
     /// When a read of each part first failed with a lost connection.
     lost: BTreeMap<PartId, Instant>,
     hedges: RetryBudget,
     pace: UploadPace,
     rng: ChaCha8Rng,
+}
+
+impl ServersState {
+    fn all_channels(&self) -> impl Iterator<Item = &Channel> {
+        self.channels.values().flat_map(Connections::channels)
+    }
+
+    fn connections_to(&mut self, server: ServerId) -> Option<&mut Connections> {
+        let (process, address) = self.table.process(server)?;
+        self.channels.get_mut(&(process, address.clone()))
+    }
 }
 
 impl ServerChannels {
@@ -115,20 +127,38 @@ impl ServerChannels {
 
     /// When data last moved while others waited for a full link or a busy disk.
     pub(super) fn slowed_at(&self) -> Instant {
-        self.lock().channels.values().map(|channel| channel.traffic().slowed_at).max().unwrap_or_default()
+        self.lock().all_channels().map(|channel| channel.traffic().slowed_at).max().unwrap_or_default()
     }
 
     /// The same for uploads alone. `None` while one of them waits for a server instead.
     pub(super) fn stored_at(&self) -> Option<Instant> {
         let state = self.lock();
-        let sent_at = state.channels.values().filter_map(|channel| channel.traffic().sent_at).max();
+        let sent_at = state.all_channels().filter_map(|channel| channel.traffic().sent_at).max();
         sent_at.filter(|_| state.pace.stuck == 0)
     }
 
     /// Is the reply to a read on its way, behind other data that move? Another read would only add to them.
     pub(super) fn is_on_link(&self, server: ServerId, watch: &ReplyWatch) -> bool {
-        let is_moving = |client: ChunkClient| client.channel().has_moved_within(self.config.hedge_max);
-        watch.is_answered() && (server.is_bucket() || self.client(server).is_ok_and(is_moving))
+        let is_moving = |channel: &Channel| channel.has_moved_within(self.config.hedge_max);
+        watch.is_answered() && (server.is_bucket() || self.channels_to(server).iter().any(is_moving))
+    }
+
+    /// The channels that calls to a disk have used.
+    pub(super) fn channels_to(&self, server: ServerId) -> Vec<Channel> {
+        self.lock().connections_to(server).map(|found| found.channels().to_vec()).unwrap_or_default()
+    }
+
+    /// Records that bytes have reached a disk, or have come from it.
+    pub(super) fn on_moved(&self, server: ServerId, bytes: usize) {
+        let now = self.now();
+        if let Some(connections) = self.lock().connections_to(server) {
+            connections.rate.add(bytes, now);
+        }
+    }
+
+    pub(super) fn bytes_per_second(&self) -> u64 {
+        let now = self.now();
+        self.lock().channels.values().map(|connections| connections.rate.per_second(now)).sum()
     }
 
     /// Have data waited for a link or a disk lately? Otherwise a hedge delays nothing.
@@ -170,7 +200,10 @@ impl ServerChannels {
             self.report(&read, read.offset / LEAF_BYTES);
         }
         let result = match response {
-            Ok((reply, bytes)) => part_data(&reply, bytes, content),
+            Ok((reply, bytes)) => {
+                self.on_moved(read.server, bytes.len());
+                part_data(&reply, bytes, content)
+            }
             Err(_) => Err(ReadFailure::Unavailable),
         };
         let table = &mut self.lock().table;
@@ -278,9 +311,7 @@ impl ServerChannels {
         let chosen = self.with_table(|table, now| table.buckets.server_for(server, part.slice, now));
         let (process, address) =
             chosen.ok_or_else(|| CallError::Unreachable("no chunk server serves its bucket".to_owned()))?;
-        let connect = || Channel::new(&self.env, address.clone(), self.config.channel.only(process));
-        let channel = self.lock().channels.entry((process, address.clone())).or_insert_with(connect).clone();
-        Ok((Some(process), ChunkClient::new(channel)))
+        Ok((Some(process), self.client_of(process, address)))
     }
 
     /// Lets the next call to a bucket try another chunk server, unless only a capability has expired.
@@ -293,16 +324,22 @@ impl ServerChannels {
         }
     }
 
-    pub(super) fn client(&self, server: ServerId) -> Result<ChunkClient, CallError> {
-        let mut inner = self.lock();
-        let ServersState { table, channels, .. } = &mut *inner;
-        let Some((process, address)) = table.process(server) else {
-            drop(inner);
+    fn client(&self, server: ServerId) -> Result<ChunkClient, CallError> {
+        let found = self.lock().table.process(server).map(|(process, address)| (process, address.clone()));
+        let Some((process, address)) = found else {
             self.request_refresh();
             return Err(CallError::Unreachable(format!("{server} is not a known chunk server")));
         };
+        Ok(self.client_of(process, address))
+    }
+
+    fn client_of(&self, process: ServerId, address: Address) -> ChunkClient {
+        let now = self.now();
         let connect = || Channel::new(&self.env, address.clone(), self.config.channel.only(process));
-        Ok(ChunkClient::new(channels.entry((process, address.clone())).or_insert_with(connect).clone()))
+        let channels = &mut self.lock().channels;
+        let connections =
+            channels.entry((process, address.clone())).or_insert_with(|| Connections::new(connect()));
+        ChunkClient::new(connections.next(now, connect))
     }
 
     fn lock(&self) -> MutexGuard<'_, ServersState> {

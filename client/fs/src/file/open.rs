@@ -24,6 +24,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// A stream's window may reach these bytes, or on a fast path those that move in this time.
+const AHEAD_BYTES: u64 = 8 << 20;
+const AHEAD_TIME: Duration = Duration::from_millis(10);
+
 /// Max attempts of a read that races with truncations.
 const READS_MAX: u32 = 8;
 /// A handle is idle after this long without a read.
@@ -301,11 +305,13 @@ impl OpenFile {
         let mount = &self.file.mount;
         let now = mount.env.clock().now();
         let oldest = now - mount.config.ahead_age;
+        let window_max =
+            mount.store.bytes_moved_in(AHEAD_TIME).max(AHEAD_BYTES).min(mount.config.ahead_bytes_max);
         let mut stream = self.stream.lock();
         stream.read_at = now;
         stream.drop_needless(generation, oldest);
         let mut reads = Vec::new();
-        for (from, to) in stream.ahead.read(offset, length, size, mount.config.ahead_bytes_max) {
+        for (from, to) in stream.ahead.read(offset, length, size, window_max) {
             // When memory is short, nothing is read ahead.
             let Some(permit) = mount.ahead.try_acquire(self.file.domain(), (to - from) as usize) else {
                 break;
