@@ -122,7 +122,7 @@ impl System {
         let mut build = Build::new(binary);
         for option in options.split_terminator(',') {
             set_option(&mut build, option)
-                .ok_or("the options are chunks=N, groups=N, files=N, class=CLASS, lz4, zstd, encrypted, write-behind=on|off, remote, link=MBIT and console")?;
+                .ok_or("the options are chunks=N, groups=N, files=N, class=CLASS, lz4, zstd, encrypted, write-behind=on|off, remote, export, usual, link=MBIT and console")?;
         }
         Ok(Self::Build(build))
     }
@@ -159,6 +159,10 @@ fn set_option(build: &mut Build, option: &str) -> Option<()> {
         (codec @ ("lz4" | "zstd"), "") => build.codec = Some(codec.to_owned()),
         ("encrypted", "") => build.encrypted = true,
         ("remote", "") => build.remote = true,
+        ("export", "") => build.has_export = true,
+        ("usual", "") => {
+            ["remote", "export", "encrypted"].iter().try_for_each(|each| set_option(build, each))?
+        }
         ("link", mbit) => {
             build.link_mbit = Some(mbit.parse::<NonZero<u32>>().ok()?.get());
             build.remote = true;

@@ -93,9 +93,9 @@ pub(super) static CATALOG: &[Description] = &[
         .needs(&[TwoMounts, SharedWrites]),
     mount("untar", "`tar -x` of a source tree", trees::untar),
     mount("cp-r", "`cp -r` of a source tree", trees::copy),
-    mount("rm-rf", "`rm -rf` of a source tree", |_| trees::remove(Warm)),
-    mount("rm-rf-cold", "`rm -rf` of a source tree, on a new mount", |_| trees::remove(Cold))
-        .needs(&[ColdCaches]),
+    mount("rm-rf", "`rm -rf` of a source tree", |_| trees::remove()),
+    mount("rm-rf-cold", "`rm -rf` of an older git checkout, on a new mount", trees::remove_checkout)
+        .needs(&[Program("git"), ColdCaches]),
     mount("grep-cold", "`grep -r` in a source tree, cold", trees::grep).needs(&[ColdCaches]),
     mount("git-clone", "`git clone` from the local disk", trees::git_clone).needs(GIT),
     mount("git-add", "`git add` of a source tree", trees::git_add).needs(GIT),

@@ -12,7 +12,11 @@ use std::process::Command;
 
 const ORIGINAL: &str = "tree";
 const ARCHIVE: &str = "tree.tar";
-const DIRECTORY_FILES: u64 = 25;
+/// As in a real source tree, directories are small and deep.
+const DIRECTORY_FILES: u64 = 6;
+const SUBDIRECTORIES: u64 = 4;
+/// A checkout rests for the time of so many rounds before its removal: two minutes in the profile `full`.
+const AGE_ROUNDS: u32 = 40;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Caches {
@@ -79,14 +83,37 @@ pub(super) fn copy(site: &mut Site) -> Result<Box<dyn Benchmark>> {
     })
 }
 
-pub(super) fn remove(caches: Caches) -> Result<Box<dyn Benchmark>> {
-    each_round(move |site| {
+pub(super) fn remove() -> Result<Box<dyn Benchmark>> {
+    each_round(|site| {
         let tree = generate(site, site.path(ORIGINAL))?;
-        caches.prepare(site, "rm")?;
-        let figure = measure(site, command("rm").arg("-rf").arg(&tree))?;
-        ensure(!fs::exists(tree)?, "the tree still exists")?;
-        Ok(figure)
+        measure_removal(site, &tree)
     })
+}
+
+/// The figure counts the source files. `.git` has about as many again, in up to 256 directories.
+pub(super) fn remove_checkout(site: &mut Site) -> Result<Box<dyn Benchmark>> {
+    let original = generate(site, site.host.path(ORIGINAL))?;
+    commit(site, &original)?;
+    let mut checkouts = Vec::new();
+    each_round(move |site| {
+        if checkouts.is_empty() {
+            for _ in 0..site.sizes.rounds {
+                let checkout = site.new_directory()?.join("checkout");
+                site.host.run(command("cp").arg("-r").arg(&original).arg(&checkout))?;
+                checkouts.push(checkout);
+            }
+            site.commit()?;
+            site.host.sleep(site.sizes.time * AGE_ROUNDS)?;
+        }
+        Caches::Cold.prepare(site, "rm")?;
+        measure_removal(site, &checkouts.remove(0))
+    })
+}
+
+fn measure_removal(site: &Site, tree: &Path) -> Result<Figure> {
+    let figure = measure(site, command("rm").arg("-rf").arg(tree))?;
+    ensure(!fs::exists(tree)?, "the tree still exists")?;
+    Ok(figure)
 }
 
 pub(super) fn grep(site: &mut Site) -> Result<Box<dyn Benchmark>> {
@@ -102,7 +129,7 @@ pub(super) fn git_clone(site: &mut Site) -> Result<Box<dyn Benchmark>> {
     commit(site, &original)?;
     site.host.run(&mut git(&original, "repack -ad"))?;
     copies(move |_, target| {
-        let mut clone = git(&original, "file clone --quiet --no-local .");
+        let mut clone = git(&original, "clone --quiet --no-local .");
         clone.arg(target);
         clone
     })
@@ -167,7 +194,13 @@ fn generate(site: &Site, root: PathBuf) -> Result<PathBuf> {
 }
 
 fn name(number: u64) -> String {
-    format!("part-{:03}/file-{number:05}.txt", number / DIRECTORY_FILES)
+    let mut path = format!("file-{number:05}.txt");
+    let mut directory = number / DIRECTORY_FILES;
+    while directory > 0 {
+        path = format!("part-{directory:03}/{path}");
+        directory = (directory - 1) / SUBDIRECTORIES;
+    }
+    path
 }
 
 /// From 0.5 to 6.5 KiB of letters.

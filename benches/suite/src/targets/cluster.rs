@@ -11,6 +11,8 @@ use std::process::Command;
 const LOOPBACK_SERVERS: &str = "127.0.0.1:9421,127.0.0.1:9422,127.0.0.1:9423";
 const SECOND_REGION_SERVERS: &str = "127.0.0.1:9521,127.0.0.1:9522,127.0.0.1:9523";
 const SERVER_HOST: &str = Link::SERVER_ADDRESS;
+const META_PORTS: [u32; 3] = [9_421, 9_422, 9_423];
+const EXPORT_CREDENTIAL: &str = "export.pem";
 const CHUNK_PORT_FIRST: u32 = 9_501;
 const CHUNK_SERVER_FIRST: u32 = 101;
 
@@ -33,6 +35,8 @@ pub(crate) struct Build {
     pub(crate) lazy_io: bool,
     /// Mounts are in another network namespace, so their traffic is encrypted.
     pub(crate) remote: bool,
+    /// Mounts have the credential of an export, and not that of an operator.
+    pub(crate) has_export: bool,
     /// Limits the link of remote mounts.
     pub(crate) link_mbit: Option<u32>,
     /// A console runs, so all processes send reports.
@@ -60,6 +64,7 @@ impl Build {
             write_behind: "on",
             lazy_io: false,
             remote: false,
+            has_export: false,
             link_mbit: None,
             console: false,
             has_regions: false,
@@ -85,6 +90,9 @@ impl Cluster {
             cluster.restart_on_a_link()?;
         }
         cluster.set_class()?;
+        if cluster.build.has_export {
+            cluster.export()?;
+        }
         if cluster.build.files > 0 && !cluster.build.starts_empty {
             cluster.run(&format!("bench fill existing {}", cluster.build.files))?;
         }
@@ -107,11 +115,17 @@ impl Cluster {
         Ok(())
     }
 
+    fn export(&self) -> Result<()> {
+        let created = self.query("export create bench / rw squash=none")?;
+        let token = created["token"].as_str().ok_or(Error::Failed("the export has no token".to_owned()))?;
+        let arguments = format!("token redeem env:TOKEN --export --out {EXPORT_CREDENTIAL}");
+        self.host.run(self.client(&arguments).env("TOKEN", token)).map(drop)
+    }
+
     fn up(&mut self) -> Result<()> {
         let Build { chunks, groups, lost_after, .. } = self.build;
-        let servers = if self.build.remote { 1 } else { 3 };
         let arguments = format!(
-            "up --data data --mount none --servers {servers} --raft-groups {groups} --chunks {chunks} \
+            "up --data data --mount none --raft-groups {groups} --chunks {chunks} \
              --chunk-port {CHUNK_PORT_FIRST} --lost-after {lost_after}"
         );
         let mut command = self.command(&self.namespace, &arguments);
@@ -138,29 +152,30 @@ impl Cluster {
         self.up()
     }
 
-    /// `up` listens only on loopback, and a redirect would lead there. So this cluster has one metadata server.
+    /// `up` listens only on loopback, so its servers start again with the address of the link.
     fn restart_on_a_link(&mut self) -> Result<()> {
         self.processes.clear();
         self.link = Some(Link::new(&self.host, &self.namespace, self.build.link_mbit)?);
-        self.start_server(
-            "meta",
-            1,
-            "--listen 0.0.0.0:9421 --advertise 127.0.0.1:9421 --journal-segment 16MiB",
-        )?;
+        for (server, port) in (1..).zip(META_PORTS) {
+            let options = format!(
+                "--listen 0.0.0.0:{port} --advertise {SERVER_HOST}:{port} --journal-segment 16MiB \
+                 --master-key data/credentials/master.key"
+            );
+            self.start_server("meta", server, &options)?;
+        }
         for number in 0..self.build.chunks {
             let port = CHUNK_PORT_FIRST + number;
             let options = format!(
-                "--listen {SERVER_HOST}:{port} --metadata 127.0.0.1:9421 --rack {number} --segment 4MiB"
+                "--listen {SERVER_HOST}:{port} --metadata {LOOPBACK_SERVERS} --rack {number} --segment 4MiB"
             );
             self.start_server("chunk", CHUNK_SERVER_FIRST + number, &options)?;
         }
-        self.host.clone().wait_until("the chunk servers are on the link", || {
+        self.host.clone().wait_until("the servers are on the link", || {
             self.processes.iter_mut().try_for_each(Process::check_running)?;
-            let status = self.query("status")?;
-            let servers = status["chunk_servers"].as_array().into_iter().flatten();
-            let addresses = servers.filter_map(|server| server["address"].as_str());
-            Ok(addresses.filter(|address| address.starts_with(SERVER_HOST)).count()
-                == self.build.chunks as usize)
+            let status = self.query("status")?.to_string();
+            let chunk_ports = CHUNK_PORT_FIRST..CHUNK_PORT_FIRST + self.build.chunks;
+            Ok(chunk_ports.chain(META_PORTS).all(|port| status.contains(&format!("{SERVER_HOST}:{port}")))
+                && !status.contains("127.0.0.1"))
         })
     }
 
@@ -177,6 +192,9 @@ impl Cluster {
         if self.build.lazy_io {
             arguments += " --lazy-io";
         }
+        if self.build.has_export {
+            arguments += &format!(" --credential {EXPORT_CREDENTIAL}");
+        }
         let mounted = Mounted::start(&self.host, name, &mut self.command(namespace, &arguments))?;
         let mode = write_behind_at(&mounted.path).unwrap_or("off");
         ensure(
@@ -192,7 +210,8 @@ impl Cluster {
     }
 
     fn addresses(&self) -> String {
-        if self.build.remote { format!("{SERVER_HOST}:9421") } else { LOOPBACK_SERVERS.to_owned() }
+        let host = if self.build.remote { SERVER_HOST } else { "127.0.0.1" };
+        META_PORTS.map(|port| format!("{host}:{port}")).join(",")
     }
 
     fn command(&self, namespace: &Namespace, arguments: &str) -> Command {
