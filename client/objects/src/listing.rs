@@ -132,10 +132,7 @@ impl Request {
                 child.and_then(|child| Level::new(scan, child.inode, format!("{}{name}", level.path)));
             step = child.map_or(Step::Stay, Step::Enter);
         }
-        let mut calls = Vec::new();
-        for name in &names {
-            calls.push(self.item(directory, &level.path, name));
-        }
+        let calls = Vec::from_iter(names.iter().map(|name| self.item(directory, &level.path, name)));
         for item in join_all(calls).await {
             items.extend(item?);
         }

@@ -122,11 +122,8 @@ impl Request {
                 break;
             }
             let numbers: Vec<u16> = names.iter().filter_map(|name| name.parse().ok()).collect();
-            let mut calls = Vec::new();
-            for number in &numbers {
-                calls.push(self.describe_name(directory, part_name(*number)));
-            }
-            let infos = join_all(calls).await;
+            let calls = numbers.iter().map(|number| self.describe_name(directory, part_name(*number)));
+            let infos = join_all(Vec::from_iter(calls)).await;
             for (number, info) in numbers.into_iter().zip(infos) {
                 parts.extend(info?.map(|(_, info)| (number, info)));
             }
@@ -295,10 +292,8 @@ impl Request {
         while let Some(cookie) = next_cookie
             && let Some(page) = self.entries(directory.inode, cookie, CALLS_MAX as u32).await?
         {
-            let mut calls = Vec::new();
-            for entry in page.entries {
-                calls.push(self.remove_part(directory, entry));
-            }
+            let calls =
+                Vec::from_iter(page.entries.into_iter().map(|entry| self.remove_part(directory, entry)));
             join_all(calls).await.into_iter().collect::<Result<(), Error>>()?;
             self.commit_if_long().await?;
             next_cookie = page.next_cookie;

@@ -107,10 +107,8 @@ async fn wins(volume: &Volume, status: &MemberStatus, ballot: Ballot) -> bool {
     if voters.remove(&status.progress.member).is_none() {
         return false;
     }
-    let mut votes = FuturesUnordered::new();
-    for (voter, region) in voters {
-        votes.push(ask(volume, voter, region, ballot));
-    }
+    let asks = voters.into_iter().map(|(voter, region)| ask(volume, voter, region, ballot));
+    let mut votes = FuturesUnordered::from_iter(asks);
     let count = async {
         while needed > 0 && needed <= votes.len() {
             needed -= usize::from(votes.next().await == Some(true));

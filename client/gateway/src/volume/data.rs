@@ -107,10 +107,8 @@ impl Volume {
         source: Source,
         range: ByteRange,
     ) -> Result<Bytes, Failure> {
-        let mut reads = Vec::new();
-        for piece in pieces(range, READ_BYTES_MAX) {
-            reads.push(self.fetch_piece(suppliers, source, piece, None));
-        }
+        let fetch = |piece| self.fetch_piece(suppliers, source, piece, None);
+        let reads = Vec::from_iter(pieces(range, READ_BYTES_MAX).map(fetch));
         let read: Vec<Bytes> = stream::iter(reads).buffered(READS_MAX).try_collect().await?;
         Ok(read.concat().into())
     }

@@ -313,10 +313,8 @@ impl Transfer<'_> {
     }
 
     async fn read_forwarded(&self, request: RequestId, range: ByteRange) -> Result<Bytes, Failure> {
-        let mut reads = Vec::new();
-        for piece in pieces(range, READ_BYTES_MAX) {
-            reads.push(self.volume.read(Source::Forwarded(request), piece));
-        }
+        let read_piece = |piece| self.volume.read(Source::Forwarded(request), piece);
+        let reads = Vec::from_iter(pieces(range, READ_BYTES_MAX).map(read_piece));
         let read: Vec<Bytes> = stream::iter(reads).buffered(READS_MAX).try_collect().await?;
         Ok(read.concat().into())
     }
