@@ -199,9 +199,8 @@ impl Keys {
 impl State {
     pub fn class_keys(&self) -> ClassKeys {
         let mut newest = BTreeMap::new();
-        for (version, record) in self.keys.key_versions.iter().filter(|(_, record)| !record.is_pending) {
-            newest.insert(record.name.clone(), *version);
-        }
+        let active = self.keys.key_versions.iter().filter(|(_, record)| !record.is_pending);
+        newest.extend(active.map(|(version, record)| (record.name.clone(), *version)));
         let mut classes = BTreeMap::new();
         for (id, definition) in &self.classes.all().0 {
             let version = definition.key.as_ref().and_then(|name| newest.get(name)).copied();

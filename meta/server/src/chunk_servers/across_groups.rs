@@ -139,11 +139,11 @@ fn disk_differences(state: &State, lists: &DiskLists, map_index: u64) -> Vec<Com
         commands
             .extend(changes.into_iter().flatten().map(|change| CommandKind::ServerMode { server, change }));
     }
-    for &server in &lists.incarnations.value.retired {
-        if !state.disks.mode(server).is_retired {
-            commands.push(CommandKind::ServerMode { server, change: ModeChange::RetireByForce });
-        }
-    }
+    let retired = lists.incarnations.value.retired.iter().copied();
+    let newly_retired = retired.filter(|server| !state.disks.mode(*server).is_retired);
+    commands.extend(
+        newly_retired.map(|server| CommandKind::ServerMode { server, change: ModeChange::RetireByForce }),
+    );
     commands
 }
 

@@ -217,10 +217,8 @@ impl DrainService {
                 .filter(|next| !reply.complete && after < Some(*next) && *next < last);
             Some((server, parts, next, last))
         };
-        let mut calls = FuturesUnordered::new();
-        for (server, last) in survivors.servers() {
-            calls.push(list(server, start, last));
-        }
+        let first_page = |(server, last)| list(server, start, last);
+        let mut calls = FuturesUnordered::from_iter(survivors.servers().into_iter().map(first_page));
         while survivors.unconfirmed() > 0
             && let Some(result) = calls.next().await
         {

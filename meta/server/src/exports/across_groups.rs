@@ -113,10 +113,8 @@ impl Reach {
                 return reply;
             }
             // One after another, the first verdicts for a batch could expire before the last.
-            let mut climbs = Vec::new();
-            for why in undecided.into_iter().take(BATCH_DIRECTORIES_MAX) {
-                climbs.push(Box::pin(self.decide(requester, why)));
-            }
+            let batch = undecided.into_iter().take(BATCH_DIRECTORIES_MAX);
+            let climbs = Vec::from_iter(batch.map(|why| Box::pin(self.decide(requester, why))));
             if requester.may_skip_verdicts() {
                 let decided = timeout_at(&self.env, now + BATCH_WAIT_MAX, try_join_all(climbs)).await;
                 requester.verdicts().is_complete = attempts_left == 1 || !matches!(decided, Ok(Ok(_)));

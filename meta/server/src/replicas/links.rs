@@ -31,12 +31,8 @@ pub(crate) async fn check_all(server: Arc<MetaServer>) {
             let lacks_keys = server.keyring().locked() > 0;
             server.conditions.lock().set_lacks_keys(lacks_keys);
             server.conditions.lock().review(root, server.now());
-            let mut checks = Vec::new();
-            for (_, peer) in root.iter() {
-                if peer.server != server.identity.server {
-                    checks.push(server.check_link(&channels, root, peer, end));
-                }
-            }
+            let peers = root.iter().filter(|(_, peer)| peer.server != server.identity.server);
+            let checks = Vec::from_iter(peers.map(|(_, peer)| server.check_link(&channels, root, peer, end)));
             join_all(checks).await;
             if is_impaired(server.conditions.lock().own()) {
                 // Quiescent leaders must hand over, too.

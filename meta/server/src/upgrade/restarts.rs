@@ -49,11 +49,9 @@ pub(super) async fn run(upgrade: UpgradeService) {
                 let _ = handle.ask(Lane::Report, |reply| Input::Transfer { target, reply }).await;
             }
             RestartStep::HandOverGroups(targets) => {
-                let mut calls = Vec::new();
-                for (group, target) in targets {
-                    calls.push(upgrade.ask(*group, HandOver { target: *target }));
-                }
-                join_all(calls).await;
+                let calls =
+                    targets.iter().map(|(group, target)| upgrade.ask(*group, HandOver { target: *target }));
+                join_all(Vec::from_iter(calls)).await;
             }
         }
         drop(deciding);

@@ -108,11 +108,8 @@ pub struct Plan {
 
 impl Plan {
     pub(crate) fn facts(&self) -> BTreeMap<&Item, (IntentId, &Fact)> {
-        let mut facts = BTreeMap::new();
-        for evidence in &self.evidence {
-            facts.extend(evidence.facts.iter().map(|fact| (&fact.item, (evidence.intent, fact))));
-        }
-        facts
+        let facts = self.evidence.iter().flat_map(|one| one.facts.iter().map(|fact| (one.intent, fact)));
+        facts.map(|(intent, fact)| (&fact.item, (intent, fact))).collect()
     }
 }
 
