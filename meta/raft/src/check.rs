@@ -26,22 +26,13 @@ pub type RejectReason = &'static str;
 
 /// Validates a message and clears the fields that raft-rs must not see.
 pub fn admit(message: &mut Message, view: &ReceiverState) -> Result<(), RejectReason> {
-    if message.to != view.own {
-        return Err("addressed to another replica");
-    }
-    if message.from == 0 || message.from == view.own {
-        return Err("invalid sender");
-    }
-    if message.term == 0 {
-        return Err("missing term");
-    }
+    require(message.to == view.own, "addressed to another replica")?;
+    require(message.from != 0 && message.from != view.own, "invalid sender")?;
+    require(message.term != 0, "missing term")?;
     let numbers = [message.term, message.log_term, message.index, message.commit, message.commit_term];
-    if numbers.iter().any(|number| *number > NUMBER_MAX) || message.reject_hint > NUMBER_MAX {
-        return Err("number out of range");
-    }
-    if message.request_snapshot != 0 {
-        return Err("snapshot requests are not supported");
-    }
+    let are_in_range = numbers.iter().all(|number| *number <= NUMBER_MAX);
+    require(are_in_range && message.reject_hint <= NUMBER_MAX, "number out of range")?;
+    require(message.request_snapshot == 0, "snapshot requests are not supported")?;
     message.priority = 0;
     message.deprecated_priority = 0;
     match message.get_msg_type() {
@@ -64,9 +55,7 @@ pub fn admit(message: &mut Message, view: &ReceiverState) -> Result<(), RejectRe
         }
         MessageType::MsgHeartbeatResponse | MessageType::MsgRequestPreVoteResponse => admit_response(view),
         MessageType::MsgRequestVoteResponse => {
-            if message.term == view.term && view.campaign_term != view.term {
-                return Err("unsolicited vote");
-            }
+            require(message.term != view.term || view.campaign_term == view.term, "unsolicited vote")?;
             admit_response(view)
         }
         MessageType::MsgTimeoutNow => {
@@ -81,6 +70,10 @@ fn admit_response(view: &ReceiverState) -> Result<(), RejectReason> {
     if view.is_member { Ok(()) } else { Err("response from a non-member") }
 }
 
+fn require(condition: bool, why: &'static str) -> Result<(), &'static str> {
+    condition.ok_or(why)
+}
+
 fn admit_append(message: &Message, view: &ReceiverState) -> Result<(), RejectReason> {
     // raft-rs treats term 0 at an index past its log as a match.
     if (message.log_term == 0) != (message.index == 0) || message.log_term > message.term {
@@ -88,15 +81,9 @@ fn admit_append(message: &Message, view: &ReceiverState) -> Result<(), RejectRea
     }
     let mut previous = (message.index, message.log_term);
     for entry in message.get_entries() {
-        if entry.index != previous.0 + 1 {
-            return Err("entries are not consecutive");
-        }
-        if entry.term == 0 || entry.term < previous.1 || entry.term > message.term {
-            return Err("invalid entry term");
-        }
-        if entry.data.len() + entry.context.len() > view.entry_bytes_max {
-            return Err("entry too large");
-        }
+        require(entry.index == previous.0 + 1, "entries are not consecutive")?;
+        require(entry.term != 0 && (previous.1..=message.term).contains(&entry.term), "invalid entry term")?;
+        require(entry.data.len() + entry.context.len() <= view.entry_bytes_max, "entry too large")?;
         previous = (entry.index, entry.term);
     }
     Ok(())
@@ -104,18 +91,10 @@ fn admit_append(message: &Message, view: &ReceiverState) -> Result<(), RejectRea
 
 fn admit_snapshot(message: &Message) -> Result<(), RejectReason> {
     let metadata = message.get_snapshot().get_metadata();
-    if metadata.index == 0 || metadata.index > NUMBER_MAX {
-        return Err("invalid snapshot index");
-    }
-    if metadata.term == 0 || metadata.term > message.term {
-        return Err("invalid snapshot term");
-    }
+    require((1..=NUMBER_MAX).contains(&metadata.index), "invalid snapshot index")?;
+    require((1..=message.term).contains(&metadata.term), "invalid snapshot term")?;
     let conf = metadata.get_conf_state();
-    if members::validate(conf).is_err() {
-        return Err("invalid snapshot configuration");
-    }
-    if !has_member(conf, message.to) {
-        return Err("snapshot configuration omits this replica");
-    }
+    require(members::validate(conf).is_ok(), "invalid snapshot configuration")?;
+    require(has_member(conf, message.to), "snapshot configuration omits this replica")?;
     Ok(())
 }
