@@ -63,10 +63,8 @@ impl ClockHistory {
     /// Records a timestamp that another clock has just given to a record. Returns whether that clock is behind.
     pub fn witness(&mut self, stamp: WallTime) -> bool {
         let offset = stamp.0.saturating_sub(self.age);
-        let is_behind = self
-            .lows
-            .last()
-            .is_some_and(|(_, last)| *last > offset && last.abs_diff(offset) >= STEP_NANOS_MIN);
+        let last = self.lows.last().map(|(_, last)| *last);
+        let is_behind = last.is_some_and(|last| last > offset && last.abs_diff(offset) >= STEP_NANOS_MIN);
         self.push(self.age, offset);
         is_behind
     }

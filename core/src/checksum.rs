@@ -68,10 +68,9 @@ pub fn leaves_of_copy(copy: PartId, data: &[u8], other: &[u32]) -> Vec<u32> {
 /// `first`.
 pub fn first_bad_leaf(part: PartId, first: u64, data: &[u8], checksums: &[u32]) -> Option<u64> {
     let mut checksums = checksums.iter();
-    data.chunks(LEAF_BYTES as usize)
-        .zip(first..)
-        .find(|(bytes, number)| checksums.next() != Some(&leaf(part, *number, bytes)))
-        .map(|(_, number)| number)
+    let mut leaves = data.chunks(LEAF_BYTES as usize).zip(first..);
+    let (_, bad) = leaves.find(|(bytes, number)| checksums.next() != Some(&leaf(part, *number, bytes)))?;
+    Some(bad)
 }
 
 /// Encodes checksums in the disk and wire format.

@@ -97,12 +97,8 @@ pub(crate) fn failover_after(status: &MemberStatus) -> Duration {
 }
 
 pub(crate) fn voters(status: &MemberStatus) -> BTreeMap<MemberId, RegionId> {
-    status
-        .members
-        .iter()
-        .filter(|(_, peer)| !peer.is_cache)
-        .map(|(member, peer)| (*member, peer.region))
-        .collect()
+    let voters = status.members.iter().filter(|(_, peer)| !peer.is_cache);
+    voters.map(|(member, peer)| (*member, peer.region)).collect()
 }
 
 pub(crate) fn next_epoch(status: &MemberStatus, heard: &Observations) -> Epoch {

@@ -223,10 +223,8 @@ impl Link {
     /// Asks all gateways at once, and returns the first success.
     pub(crate) async fn call_any(&self, request: &PeerRequest) -> Result<PeerReply, Failure> {
         let endpoints = self.reachable();
-        let calls: Vec<_> = endpoints
-            .iter()
-            .map(|endpoint| Box::pin(self.call_at(endpoint, Lane::Control, request)))
-            .collect();
+        let calls = endpoints.iter().map(|endpoint| self.call_at(endpoint, Lane::Control, request));
+        let calls = Vec::from_iter(calls.map(Box::pin));
         if calls.is_empty() {
             return Err(self.silent());
         }

@@ -71,11 +71,8 @@ impl View {
 
     /// The other regions that this one trusts.
     pub(crate) fn peers(&self) -> impl Iterator<Item = (RegionId, &KnownRegion)> {
-        self.federation
-            .known
-            .iter()
-            .filter(|(_, known)| !known.is_removed)
-            .map(|(region, known)| (*region, known))
+        let present = self.federation.known.iter().filter(|(_, known)| !known.is_removed);
+        present.map(|(region, known)| (*region, known))
     }
 
     pub(crate) fn peer(&self, region: RegionId) -> Option<&KnownRegion> {

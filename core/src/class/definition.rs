@@ -126,10 +126,7 @@ impl Classes {
     /// A class as [`Self::name_of`] shows it. A name need not be defined yet.
     pub fn canonical(text: &str) -> Result<String, String> {
         if text.contains('=') {
-            return text
-                .parse::<StorageClass>()
-                .map(|class| class.to_string())
-                .map_err(|error| error.to_string());
+            return Ok(text.parse::<StorageClass>().map_err(|error| error.to_string())?.to_string());
         }
         check_name(text).map(|()| text.to_owned())
     }

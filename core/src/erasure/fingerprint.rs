@@ -21,10 +21,8 @@ pub(crate) struct Fingerprinter(Vec<u8>);
 impl Fingerprinter {
     pub(crate) fn new(seed: &[u8]) -> Self {
         let mut factors = vec![0; 2 * FINGERPRINT_BYTES * ROWS_MAX];
-        blake3::Hasher::new_derive_key("mooseng fingerprint 1")
-            .update(seed)
-            .finalize_xof()
-            .fill(&mut factors);
+        let mut hasher = blake3::Hasher::new_derive_key("mooseng fingerprint 1");
+        hasher.update(seed).finalize_xof().fill(&mut factors);
         Self(factors)
     }
 

@@ -56,11 +56,8 @@ pub(super) fn require_part(volume: &Volume, member: &MemberStatus) -> Result<(),
 
 fn require_data(volume: &Volume, member: &MemberStatus) -> Result<(), Failure> {
     if member.progress.lacks_data && member.limits.cache_bytes_max.is_none() {
-        return Err(waits(
-            volume,
-            member.region,
-            "has not fetched all data; if that lasts, its disks may be full",
-        ));
+        let why = "has not fetched all data; if that lasts, its disks may be full";
+        return Err(waits(volume, member.region, why));
     }
     Ok(())
 }
@@ -85,10 +82,8 @@ pub(super) async fn sync(volume: &Volume, target: &mut Option<SyncTarget>) -> Re
         Mode::Home | Mode::Strong => member.progress.position < target.position,
     };
     members.iter().try_for_each(|member| require_data(volume, member))?;
-    members
-        .iter()
-        .find(is_behind)
-        .map_or(Ok(()), |member| Err(waits(volume, member.region, "has not merged all changes")))
+    let Some(behind) = members.iter().find(is_behind) else { return Ok(()) };
+    Err(waits(volume, behind.region, "has not merged all changes"))
 }
 
 pub(super) async fn configure(
@@ -298,10 +293,8 @@ async fn leave(
     });
     let maker = members.first().ok_or_else(|| Failure::unavailable("no other member can make changes"))?;
     let Some(member) = member_in(maker, own.region) else { return Ok(()) };
-    volume
-        .call_peer(maker.region, Lane::Urgent, PeerCall::Control(Control::Remove { member }))
-        .await
-        .map(drop)
+    let removal = PeerCall::Control(Control::Remove { member });
+    volume.call_peer(maker.region, Lane::Urgent, removal).await.map(drop)
 }
 
 /// Takes a leaving member back. It may not have heard of its removal, so it asks all that could have made that.

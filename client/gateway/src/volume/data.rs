@@ -68,11 +68,8 @@ impl Volume {
         let extents = Vec::from_iter(stored.extents.iter().filter_map(|extent| extent.clipped(offset, end)));
         let mut ranges = Vec::with_capacity(extents.len());
         for extent in &extents {
-            let info = stored
-                .slices
-                .iter()
-                .find(|info| info.slice == extent.slice)
-                .ok_or_else(Failure::unexpected)?;
+            let info = stored.slices.iter().find(|info| info.slice == extent.slice);
+            let info = info.ok_or_else(Failure::unexpected)?;
             ranges.push(SliceRange { info, offset: extent.slice_offset, length: extent.length });
         }
         let read = self.gateway.store.read_many(&ranges).await?;

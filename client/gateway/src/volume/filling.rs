@@ -107,10 +107,8 @@ async fn round(volume: &Volume, gone_rounds: &mut u32) -> Result<(), Failure> {
 /// The bytes of files also fill the deferred payloads, so no portion has both.
 fn portions(missing: &[Missing]) -> Vec<&[Missing]> {
     let is_file = |one: &Missing| matches!(one.source, Source::File { .. });
-    missing
-        .chunk_by(|one, next| is_file(one) == is_file(next))
-        .flat_map(|alike| alike.chunks(FILLS_MAX))
-        .collect()
+    let runs = missing.chunk_by(|one, next| is_file(one) == is_file(next));
+    runs.flat_map(|alike| alike.chunks(FILLS_MAX)).collect()
 }
 
 async fn fill(
@@ -173,8 +171,6 @@ async fn fill(
 }
 
 fn contains(outer: ByteRange, inner: ByteRange) -> bool {
-    inner
-        .offset
-        .checked_sub(outer.offset)
-        .is_some_and(|start| start.saturating_add(inner.length) <= outer.length)
+    let start = inner.offset.checked_sub(outer.offset);
+    start.is_some_and(|start| start.saturating_add(inner.length) <= outer.length)
 }

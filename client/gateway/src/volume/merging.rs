@@ -279,10 +279,8 @@ impl Transfer<'_> {
         let paths = Vec::from_iter(needed.iter().map(|one| ancestors(&parents, one.file, root)));
         let asked = BTreeSet::from_iter(paths.concat());
         let known = self.volume.classes(Vec::from_iter(asked)).await?;
-        Ok(paths
-            .iter()
-            .map(|path| path.iter().find_map(|inode| known.get(inode).copied()).unwrap_or_default())
-            .collect())
+        let nearest = paths.iter().map(|path| path.iter().find_map(|inode| known.get(inode).copied()));
+        Ok(nearest.map(Option::unwrap_or_default).collect())
     }
 
     async fn store(
