@@ -139,12 +139,8 @@ mod tests {
         runtime.block_on(async {
             let listener = listen(&Address::new("127.0.0.1:0")).await.unwrap();
             let address = listener.local_addr().unwrap();
-            tokio::spawn(serve(
-                listener,
-                RealEnv::without_disk().unwrap(),
-                Arc::new(NotReady),
-                Revoked::default(),
-            ));
+            let env = RealEnv::without_disk().unwrap();
+            tokio::spawn(serve(listener, env, Arc::new(NotReady), Revoked::default()));
             for (request, status, text) in [
                 (&b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n"[..], "200 OK", "ok\n"),
                 (b"GET /ready HTTP/1.1\r\n\r\n", "503 Service Unavailable", "no leader is known\n"),

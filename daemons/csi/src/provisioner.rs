@@ -117,10 +117,8 @@ impl Provisioner {
         let patch = Patch::Merge(json!({"spec": {"capacity": capacity}}));
         self.volumes.patch(&volume.name_any(), &params, &patch).await.map_err(api_failure)?;
         let patch = Patch::Merge(json!({"metadata": {"uid": claim.uid()}, "status": {"capacity": capacity}}));
-        self.claims_beside(claim)
-            .patch_status(&claim.name_any(), &params, &patch)
-            .await
-            .map_err(api_failure)?;
+        let claims = self.claims_beside(claim);
+        claims.patch_status(&claim.name_any(), &params, &patch).await.map_err(api_failure)?;
         stderr::log(format_args!("{handle} now holds {bytes} bytes"));
         Ok(())
     }

@@ -227,11 +227,8 @@ impl Root {
     fn create_dir(&self, path: &str) -> Result<(), DiskError> {
         let full_path = self.full_path_or_root(path)?;
         let created: Vec<&Path> = full_path.ancestors().take_while(|above| !above.exists()).collect();
-        DirBuilder::new()
-            .recursive(true)
-            .mode(DIRECTORY_MODE)
-            .create(&full_path)
-            .map_err(|error| disk_error(path, &error))?;
+        let result = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(&full_path);
+        result.map_err(|error| disk_error(path, &error))?;
         for directory in created {
             self.failures.clear(directory.metadata().map_err(|error| disk_error(path, &error))?.ino());
         }

@@ -82,10 +82,8 @@ fn client_builder(
     verifier: Arc<Verifier>,
 ) -> Result<rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>, rustls::Error> {
     let builder = ClientConfig::builder_with_provider(PROVIDER.clone());
-    Ok(builder
-        .with_protocol_versions(&[&rustls::version::TLS13])?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier))
+    let builder = builder.with_protocol_versions(&[&rustls::version::TLS13])?;
+    Ok(builder.dangerous().with_custom_certificate_verifier(verifier))
 }
 
 impl Adopted {

@@ -162,13 +162,8 @@ impl S3 for Operations {
         // HEAD would show no tags to a key that may not read them.
         let reader =
             objects.get(&locate(&request.input.bucket, &request.input.key)?).await.map_err(refusal)?;
-        let tags = reader
-            .info()
-            .metadata
-            .tags
-            .clone()
-            .into_iter()
-            .map(|(key, value)| Tag { key: Some(key), value: Some(value) });
+        let tags = reader.info().metadata.tags.clone();
+        let tags = tags.into_iter().map(|(key, value)| Tag { key: Some(key), value: Some(value) });
         Ok(S3Response::new(GetObjectTaggingOutput { tag_set: tags.collect(), version_id: None }))
     }
 

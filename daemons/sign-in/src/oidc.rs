@@ -72,15 +72,10 @@ impl Provider<'_> {
     pub(crate) async fn begin(&self) -> Result<(Url, String), Failure> {
         let client = self.client().await?;
         let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
-        let (url, state, nonce) = client
-            .authorize_url(
-                CoreAuthenticationFlow::AuthorizationCode,
-                CsrfToken::new_random,
-                Nonce::new_random,
-            )
-            .add_scopes(self.settings.scopes.iter().cloned().map(Scope::new))
-            .set_pkce_challenge(challenge)
-            .url();
+        let flow = CoreAuthenticationFlow::AuthorizationCode;
+        let request = client.authorize_url(flow, CsrfToken::new_random, Nonce::new_random);
+        let scopes = self.settings.scopes.iter().cloned().map(Scope::new);
+        let (url, state, nonce) = request.add_scopes(scopes).set_pkce_challenge(challenge).url();
         Ok((url, format!("{}.{}.{}", state.secret(), nonce.secret(), verifier.secret())))
     }
 

@@ -40,17 +40,13 @@ impl Proxy {
 
     fn channel_to(&self, address: &Address) -> Channel {
         let mut leader = self.leader.lock();
-        match &*leader {
-            Some(channel) if channel.address() == address => channel.clone(),
-            _ => leader
-                .insert(Channel::forwarding(
-                    &self.env,
-                    address.clone(),
-                    ChannelConfig::default(),
-                    Some(self.client.clone()),
-                ))
-                .clone(),
+        if let Some(channel) = leader.as_ref().filter(|channel| channel.address() == address) {
+            return channel.clone();
         }
+        let client = Some(self.client.clone());
+        leader
+            .insert(Channel::forwarding(&self.env, address.clone(), ChannelConfig::default(), client))
+            .clone()
     }
 
     /// Forwards a call. A `NotLeader` reply means that it had no effect, so resending it is safe.

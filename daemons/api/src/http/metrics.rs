@@ -161,12 +161,10 @@ impl Value {
             Value::Fraction(value) => encoder.encode_gauge(value),
             Value::Counter(value) => encoder.encode_counter::<NoLabelSet, _, u64>(value, None),
             Value::Seconds(value) => encoder.encode_counter::<NoLabelSet, _, u64>(value, None),
-            Value::Histogram(all) => encoder.encode_histogram::<NoLabelSet>(
-                all.sum_ns() as f64 / 1e9,
-                all.count(),
-                &coarse_buckets(all),
-                None,
-            ),
+            Value::Histogram(all) => {
+                let seconds = all.sum_ns() as f64 / 1e9;
+                encoder.encode_histogram::<NoLabelSet>(seconds, all.count(), &coarse_buckets(all), None)
+            }
         }
     }
 }

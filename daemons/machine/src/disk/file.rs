@@ -123,10 +123,8 @@ impl FileInner {
     }
 
     fn sync(&self) -> Result<(), DiskError> {
-        self.root
-            .failures
-            .guard(self.inode, || timed("sync", || fdatasync(&*self.file)))
-            .map_err(|what| DiskError::Io { path: self.path.clone(), what })
+        let synced = self.root.failures.guard(self.inode, || timed("sync", || fdatasync(&*self.file)));
+        synced.map_err(|what| DiskError::Io { path: self.path.clone(), what })
     }
 }
 
@@ -164,12 +162,8 @@ impl RealFile {
     /// middle of a frame: that holds up the connection, and looks like a slow network. The send reports any error.
     async fn prefetch(&self, offset: u64, len: u64) {
         let Some(last) = len.checked_sub(1).map(|rest| offset + rest) else { return };
-        let cached = rustix::io::preadv2(
-            &*self.0.file,
-            &mut [IoSliceMut::new(&mut [0])],
-            last,
-            ReadWriteFlags::NOWAIT,
-        );
+        let flags = ReadWriteFlags::NOWAIT;
+        let cached = rustix::io::preadv2(&*self.0.file, &mut [IoSliceMut::new(&mut [0])], last, flags);
         if cached == Err(rustix::io::Errno::AGAIN) {
             let load = move |handle: &Arc<FileInner>| {
                 let _ = fadvise(&*handle.file, offset, NonZero::new(len), Advice::WillNeed);
@@ -298,10 +292,8 @@ impl RealExtent {
         assert!(sent <= self.len, "sent past the end of the extent");
         let (handle, mut offset, left) = (self.handle.clone(), self.offset + sent, self.len - sent);
         let count = usize::try_from(left).unwrap_or(usize::MAX);
-        self.handle
-            .pool
-            .run(move || rustix::fs::sendfile(socket, &*handle.file, Some(&mut offset), count))
-            .await
+        let send = move || rustix::fs::sendfile(socket, &*handle.file, Some(&mut offset), count);
+        self.handle.pool.run(send).await
     }
 }
 

@@ -25,12 +25,8 @@ fn is_spinning(device: &Path) -> bool {
         device.pop();
     }
     // LVM, LUKS and software RAID list the devices below them.
-    if fs::read_dir(device.join("slaves"))
-        .into_iter()
-        .flatten()
-        .flatten()
-        .any(|below| is_spinning(&below.path()))
-    {
+    let mut lower_devices = fs::read_dir(device.join("slaves")).into_iter().flatten().flatten();
+    if lower_devices.any(|below| is_spinning(&below.path())) {
         return true;
     }
     let read = |name| fs::read_to_string(device.join(name)).unwrap_or_default().trim().to_lowercase();

@@ -40,16 +40,9 @@ fn verify(
     let time =
         UnixTime::since_unix_epoch(Duration::from_nanos(parsed.claims.validity.not_before.0.max(0) as u64));
     let leaf = EndEntityCert::try_from(der).map_err(|_| CertificateError::BadEncoding)?;
-    leaf.verify_for_usage(
-        PROVIDER.signature_verification_algorithms.all,
-        authorities,
-        &[],
-        time,
-        usage,
-        None,
-        None,
-    )
-    .map_err(|_| CertificateError::UnknownIssuer)?;
+    let algorithms = PROVIDER.signature_verification_algorithms.all;
+    leaf.verify_for_usage(algorithms, authorities, &[], time, usage, None, None)
+        .map_err(|_| CertificateError::UnknownIssuer)?;
     Ok(parsed)
 }
 

@@ -108,14 +108,11 @@ impl Contents {
             generation: backup.info.generation,
             file: FileKind::Backup.path(backup.number),
         });
+        let gaps = listing.gaps.iter().map(|gap| Gap { time: utc(gap.time), reason: gap.reason.clone() });
         Self {
             points: points.collect(),
             backups: backups.collect(),
-            gaps: listing
-                .gaps
-                .iter()
-                .map(|gap| Gap { time: utc(gap.time), reason: gap.reason.clone() })
-                .collect(),
+            gaps: gaps.collect(),
             end: listing.end.map(utc),
             defects: listing.defects.clone(),
         }

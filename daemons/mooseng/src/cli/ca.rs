@@ -57,11 +57,8 @@ async fn rotate(admin: &Admin, options: &RotateOptions) -> Result<(), CliError> 
     let RotateOptions { force, forget, consent } = *options;
     let Admin { env, settings, .. } = admin;
     // The command's own credential takes part, like that of a mount.
-    let path = credential::of_client(
-        settings.credential.clone(),
-        &settings.servers,
-        &[Role::Operator, Role::Reader],
-    )?;
+    let roles = [Role::Operator, Role::Reader];
+    let path = credential::of_client(settings.credential.clone(), &settings.servers, &roles)?;
     renewal::keep_every(INTERVAL, env, &path, (&settings.servers, &MemberList::default()))?;
     let leader = &mut admin.leader();
     let request = RotateAuthorityRequest { steps: status(leader).await?.steps, force };

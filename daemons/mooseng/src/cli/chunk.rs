@@ -159,12 +159,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             tokio::spawn(http::serve(listener, env.clone(), role, revoked));
         }
         log_start(&config, data.as_deref());
-        tokio::spawn(members_file::keep(
-            path.clone(),
-            config.cluster,
-            config.members.clone(),
-            config.metadata.clone(),
-        ));
+        let members = config.members.clone();
+        tokio::spawn(members_file::keep(path.clone(), config.cluster, members, config.metadata.clone()));
         compaction::start(&env, &config, compaction as u32);
         let marker = match &data {
             Some(data) => data.join(data_directory::RUNNING),

@@ -167,13 +167,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         let role = Arc::new(health::MetaRole::new(&env, &config.address));
         tokio::spawn(role.clone().log_changes());
         config.process.diagnostics = super::report::diagnostics(&SECTION, &settings, role.clone());
-        report::start(
-            &env,
-            role.clone(),
-            config.process.host.clone(),
-            std::slice::from_ref(&config.address),
-            &config.members,
-        );
+        let servers = std::slice::from_ref(&config.address);
+        report::start(&env, role.clone(), config.process.host.clone(), servers, &config.members);
         let revoked = config.revoked.get_or_insert_default().clone();
         if let Some(listener) = listen(&settings, "http").await? {
             tokio::spawn(http::serve(listener, env.clone(), role.clone(), revoked.clone()));

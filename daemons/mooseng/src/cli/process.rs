@@ -26,11 +26,8 @@ use tokio::runtime::{Builder, Runtime};
 /// moving one between threads costs more than queueing it.
 pub(super) fn runtime() -> Result<Runtime, CliError> {
     let processors = available_parallelism().map_or(1, NonZero::get);
-    Builder::new_multi_thread()
-        .worker_threads(processors.div_ceil(2))
-        .enable_all()
-        .build()
-        .map_err(|error| CliError::Other(format!("cannot start the runtime: {error}")))
+    let runtime = Builder::new_multi_thread().worker_threads(processors.div_ceil(2)).enable_all().build();
+    runtime.map_err(|error| CliError::Other(format!("cannot start the runtime: {error}")))
 }
 
 /// Runs the main task of a process. Does not wait for other tasks, which may hang in a system call.

@@ -183,10 +183,8 @@ pub(super) async fn copy(objects: Objects, request: S3Request<CopyObjectInput>) 
     }
     let mut writer = objects.put(&location).await.map_err(refusal)?;
     writer.append(reader).await.map_err(refusal)?;
-    let info = writer
-        .finish(Some(etag), Metadata { headers: stored, tags, parts }, &condition)
-        .await
-        .map_err(refusal)?;
+    let metadata = Metadata { headers: stored, tags, parts };
+    let info = writer.finish(Some(etag), metadata, &condition).await.map_err(refusal)?;
     let result = with_checksum!(
         info.metadata.headers,
         CopyObjectResult {

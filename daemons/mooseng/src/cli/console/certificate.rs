@@ -25,11 +25,8 @@ pub(super) fn https(env: &RealEnv, settings: &RoleSettings) -> Result<Https, Set
         return Ok(Https::Cluster(env.net().keyring().clone()));
     };
     load_certificate(path.as_ref()).map(Https::Own).map_err(|error| {
-        settings.invalid(
-            "certificate",
-            &format!("is unusable: {error}"),
-            "a PEM file with the chain and its key",
-        )
+        let problem = format!("is unusable: {error}");
+        settings.invalid("certificate", &problem, "a PEM file with the chain and its key")
     })
 }
 

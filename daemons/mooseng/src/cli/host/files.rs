@@ -411,10 +411,9 @@ impl HostFiles {
             let _ = fs::remove_file(self.members_file(is_metadata));
         }
         self.save_credentials(enrolment)?;
-        plan.disks
-            .iter()
-            .zip(chunks)
-            .try_for_each(|(disk, (server, _))| self.install_disk(disk, *server, None))?;
+        for (disk, (server, _)) in plan.disks.iter().zip(chunks) {
+            self.install_disk(disk, *server, None)?;
+        }
         if let Some((_, credential)) = chunks.last() {
             self.install_chunk_server(&config, plan.chunk_port, credential)?;
         }

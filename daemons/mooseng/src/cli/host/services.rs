@@ -27,9 +27,8 @@ pub(in crate::cli) fn leader(
     config: &HostConfig,
 ) -> Result<Leader, CliError> {
     credential::adopt(env, &files.host_credential(config.has_metadata))?;
-    let mut servers = members_file::load(&files.members_file(config.has_metadata))
-        .map(|(_, saved)| saved.get())
-        .unwrap_or_default();
+    let saved = members_file::load(&files.members_file(config.has_metadata));
+    let mut servers = saved.map_or_default(|(_, members)| members.get());
     let configured: Vec<_> =
         config.members.iter().filter(|member| !servers.contains(member)).cloned().collect();
     servers.extend(configured);

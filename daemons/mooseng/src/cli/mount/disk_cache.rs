@@ -11,10 +11,8 @@ use std::path::Path;
 /// The mount would hide such a directory.
 pub(super) fn check_outside(request: &MountRequest, point: &Path) -> Result<(), CliError> {
     if request.cache_directory.as_ref().is_some_and(|path| path.starts_with(point)) {
-        return Err(request
-            .settings
-            .invalid("cache-dir", "is in the mount point", "a local directory")
-            .into());
+        let error = request.settings.invalid("cache-dir", "is in the mount point", "a local directory");
+        return Err(error.into());
     }
     Ok(())
 }

@@ -69,18 +69,13 @@ impl MountRequest {
             ..SessionConfig::new(credential::servers(&settings, &ROLES)?)
         });
         config.session.cache = Some(CacheConfig { bytes_max: settings.memory_budget("cache-budget")? });
-        let options: KernelOptions = settings
-            .text("options")
-            .map(str::parse)
-            .transpose()
-            .map_err(|why: String| settings.invalid("options", &why, "mount(8) options, like ro,noexec"))?
-            .unwrap_or_default();
+        let invalid = |why: String| settings.invalid("options", &why, "mount(8) options, like ro,noexec");
+        let options = settings.text("options").map(str::parse::<KernelOptions>).transpose();
+        let options = options.map_err(invalid)?.unwrap_or_default();
         config.file.is_lazy = settings.get("lazy-io")?;
         config.atime.mode = options.atime_mode();
-        let abort_after = settings
-            .text("abort-after")
-            .map(|_| settings.at_least("abort-after", ABORT_AFTER_MIN))
-            .transpose()?;
+        let may_abort = settings.text("abort-after").is_some();
+        let abort_after = may_abort.then(|| settings.at_least("abort-after", ABORT_AFTER_MIN)).transpose()?;
         let snapshot = settings.find::<String>("snapshot")?;
         if snapshot.is_some() && settings.text("fallback").is_some() {
             return Err(CliError::Usage(

@@ -76,10 +76,7 @@ pub(super) fn mount(
         credential::adopt(&env, &path)?;
         let config = SessionConfig { operation_timeout: timeout, ..SessionConfig::new(enrolment.members) };
         let session = Session::open(&env, config).await?;
-        exported = session
-            .export()
-            .map(|export| escaped(&String::from_utf8_lossy(&export.path)))
-            .unwrap_or_default();
+        exported = session.export().map_or_default(|export| escaped(&String::from_utf8_lossy(&export.path)));
         session.close().await?;
         Ok(redemption)
     })?;

@@ -85,10 +85,9 @@ async fn sessions(leader: &mut Leader, has_file_names: bool) -> Result<Value, Cl
     let mut sessions = session::list(leader, Surface::Text).await?;
     if !has_file_names {
         // A mount point is often named after the directory that it shows.
-        sessions
-            .iter_mut()
-            .flat_map(|status| &mut status.client)
-            .for_each(|client| client.mount_point.clear());
+        for client in sessions.iter_mut().flat_map(|status| &mut status.client) {
+            client.mount_point.clear();
+        }
     }
     Ok(sessions.iter().map(|status| to_json(&ListedSession::of(status))).collect())
 }

@@ -137,12 +137,8 @@ pub(in crate::cli) fn connect_to_own(address: &SocketAddr) -> Option<UnixStream>
 /// A blocking `connect` would hang at a stranger's socket whose backlog is full.
 fn connect_at_once(address: &SocketAddr) -> io::Result<UnixStream> {
     use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
-    let socket = socket_with(
-        AddressFamily::UNIX,
-        SocketType::STREAM,
-        SocketFlags::NONBLOCK | SocketFlags::CLOEXEC,
-        None,
-    )?;
+    let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
+    let socket = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
     connect(&socket, &SocketAddrUnix::new_abstract_name(address.as_abstract_name().unwrap_or_default())?)?;
     Ok(socket.into())
 }

@@ -133,11 +133,8 @@ impl Region {
         if index > 0 && cluster.console.is_some() {
             cluster.console = Some(console::FREE_PORTS.map(str::to_owned).into());
         }
-        ports.extend(Cluster::read_ports(
-            &settings,
-            cluster.voters.len() as u64,
-            cluster.chunks.len() as u64,
-        )?);
+        let voters = cluster.voters.len() as u64;
+        ports.extend(Cluster::read_ports(&settings, voters, cluster.chunks.len() as u64)?);
         let mut gateways = Vec::new();
         for number in first..first + GATEWAYS {
             let principal =

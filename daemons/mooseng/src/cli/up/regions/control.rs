@@ -98,11 +98,8 @@ impl Wan {
         let mut routes = Vec::new();
         for target in all.iter().filter(|target| target.name != source.name) {
             for gateway in &target.gateways {
-                let relay = relay::start(
-                    gateway.address.clone(),
-                    direction(source, target),
-                    direction(target, source),
-                );
+                let address = gateway.address.clone();
+                let relay = relay::start(address, direction(source, target), direction(target, source));
                 routes.push(format!("{}={}", gateway.address, relay.await?));
             }
         }

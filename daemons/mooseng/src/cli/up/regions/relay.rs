@@ -79,10 +79,8 @@ impl Direction {
                 if sent > Instant::now() + QUEUE_MAX {
                     sleep_until(sent - QUEUE_MAX).await;
                 }
-                sender
-                    .send((sent + self.delay(), buffer[..length].to_vec()))
-                    .await
-                    .map_err(io::Error::other)?;
+                let arrival = sent + self.delay();
+                sender.send((arrival, buffer[..length].to_vec())).await.map_err(io::Error::other)?;
             }
             io::Result::Ok(())
         };
