@@ -55,10 +55,8 @@ async fn report(context: &Context, events: Option<&EventStore>) -> MetaloggerRep
         // A disk that hangs must not silence the report.
         let cursors =
             timeout(env, config.announce_interval, events.named_cursors()).await.unwrap_or_default();
-        report.cursors = cursors
-            .into_iter()
-            .map(|cursor| NamedCursorLag { name: cursor.name, lag_ms: cursor.lag_ms })
-            .collect();
+        let lags = cursors.into_iter().map(|one| NamedCursorLag { name: one.name, lag_ms: one.lag_ms });
+        report.cursors = lags.collect();
     }
     report
 }

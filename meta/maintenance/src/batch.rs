@@ -24,11 +24,9 @@ impl Batch {
     /// Takes up to `slices_max` IDs. Leaves out those that have no live slice on chunk servers.
     pub fn new(state: &State, mut ids: impl Iterator<Item = SliceId>, slices_max: usize) -> Self {
         let taken = ids.by_ref().take(plant!("batch-takes-all-slices", slices_max, usize::MAX));
-        let slices = taken
-            .filter(|slice| !state.is_remote(*slice))
-            .filter_map(|slice| state.data.slice(slice))
-            .filter(|info| !info.is_inline())
-            .collect();
+        let local = taken.filter(|slice| !state.is_remote(*slice));
+        let slices =
+            local.filter_map(|slice| state.data.slice(slice)).filter(|info| !info.is_inline()).collect();
         Self { slices, next: ids.next() }
     }
 }

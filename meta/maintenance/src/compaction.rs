@@ -322,12 +322,8 @@ impl Planner {
     fn assign(&mut self, job: CompactionJob, now: Instant) -> CompactionJob {
         self.last_job += 1;
         // The job does not describe the slices of other groups yet.
-        let slices = job
-            .slices
-            .iter()
-            .map(|info| info.slice)
-            .chain(job.extents.iter().map(|extent| extent.slice))
-            .collect();
+        let of_extents = job.extents.iter().map(|extent| extent.slice);
+        let slices = job.slices.iter().map(|info| info.slice).chain(of_extents).collect();
         let (until, extents) = (now + self.config.job_max, job.extents.clone());
         let class = job.target.format.class;
         let rewritten = RewriteSource::of(&job);
@@ -430,10 +426,8 @@ impl Planner {
 
     fn begin_scan(&mut self, state: &State, now: Instant) {
         self.scope = std::mem::take(&mut self.next_scope);
-        let has_grown = self
-            .servers_needed
-            .take_if(|needed| usize::from(*needed) <= state.disks.chunk_servers().len())
-            .is_some();
+        let has_enough = |needed: &mut u8| usize::from(*needed) <= state.disks.chunk_servers().len();
+        let has_grown = self.servers_needed.take_if(has_enough).is_some();
         self.scope.has_all |= self.is_thorough || has_grown;
         if now >= self.unquiet_due || self.is_urgent(state) {
             self.scope.add_files_of(std::mem::take(&mut self.unquiet));

@@ -137,12 +137,8 @@ pub fn record_findings(
 ) -> Vec<PartId> {
     findings.absent.iter().for_each(|part| registry.mark_missing(part.slice, server));
     findings.damaged.iter().for_each(|part| note_damaged(state, registry, now, *part, server));
-    findings
-        .present
-        .iter()
-        .copied()
-        .filter(|part| !registry.listed_intact(*part, server, incarnation))
-        .collect()
+    let present = findings.present.iter().copied();
+    present.filter(|part| !registry.listed_intact(*part, server, incarnation)).collect()
 }
 
 /// Is this a part of a live slice, with another length than its commit has claimed? It can be neither read nor moved.

@@ -363,10 +363,8 @@ impl Registry {
 
     pub fn liveness(&self, server: ServerId, now: Instant) -> ServerLiveness {
         if server.is_bucket() {
-            return self
-                .buckets
-                .server_of(server, now)
-                .map_or(ServerLiveness::Silent, |_| ServerLiveness::Alive);
+            let is_served = self.buckets.server_of(server, now).is_some();
+            return if is_served { ServerLiveness::Alive } else { ServerLiveness::Silent };
         }
         let silence = self.silence(server, now);
         if silence >= self.config.lost_after {

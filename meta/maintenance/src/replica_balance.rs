@@ -192,16 +192,10 @@ mod tests {
             is_dead: word.contains('X'),
             is_leaving: word.contains('-'),
         };
-        let servers = (1..)
-            .map(ServerId)
-            .zip(servers.split(' '))
-            .map(|(server, word)| (server, candidate(server, word)))
-            .collect();
-        ReplicaBalancer::new(
-            servers,
-            [1, 2, 3].map(ServerId).into(),
-            (2..).map(GroupId).zip(groups.to_vec()).collect(),
-        )
+        let words = (1..).map(ServerId).zip(servers.split(' '));
+        let servers = words.map(|(server, word)| (server, candidate(server, word))).collect();
+        let groups = (2..).map(GroupId).zip(groups.to_vec()).collect();
+        ReplicaBalancer::new(servers, [1, 2, 3].map(ServerId).into(), groups)
     }
 
     fn group(voters: [u64; 3], wanted: [u64; 3], is_pinned: bool) -> PlacedGroup {

@@ -77,10 +77,8 @@ impl Logs {
 
     fn add_new_groups(&mut self) {
         let Some(root) = self.state(GroupId::ROOT) else { return };
-        let new = root
-            .layout
-            .groups()
-            .filter(|group| !self.replays.contains_key(group) && !self.ended.contains(group));
+        let is_new = |group: &GroupId| !self.replays.contains_key(group) && !self.ended.contains(group);
+        let new = root.layout.groups().filter(is_new);
         for state in Vec::from_iter(new.filter_map(|group| root.first_state(group))) {
             self.add_group(state);
         }
@@ -198,10 +196,9 @@ impl Logs {
 
     fn has_causes(&self, state: &State, kind: &CommandKind) -> bool {
         match kind {
-            CommandKind::Mutate { plan: Some(plan), .. } => plan
-                .evidence
-                .iter()
-                .all(|evidence| self.has_reached(evidence.intent.group, evidence.intent.index)),
+            CommandKind::Mutate { plan: Some(plan), .. } => {
+                plan.evidence.iter().all(|one| self.has_reached(one.intent.group, one.intent.index))
+            }
             CommandKind::Groups(GroupCommand::Resolve(resolution)) if resolution.commit.is_some() => {
                 let is_decided =
                     intent_of(state, resolution).is_none_or(|intent| self.committed.contains(&intent));

@@ -50,8 +50,6 @@ pub(super) fn choose<'a>(backups: &'a [Backup], stored: Option<&Stored>) -> Opti
     let Some(stored) = stored else { return backups.first() };
     let is_past =
         |backup: &Backup| stored.cluster == cluster_of(backup) && backup.info.generation < stored.generation;
-    backups
-        .iter()
-        .rfind(|backup| stored.covers(backup))
-        .or_else(|| backups.iter().find(|backup| !is_past(backup)))
+    let covered = backups.iter().rfind(|backup| stored.covers(backup));
+    covered.or_else(|| backups.iter().find(|backup| !is_past(backup)))
 }

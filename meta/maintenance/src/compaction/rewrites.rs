@@ -295,10 +295,8 @@ impl Backlog {
 impl Rewrites {
     /// Would a worker that reads this slice wait for the end of a bucket's outage?
     pub(super) fn is_in_silent_bucket(&self, live: &Live) -> bool {
-        live.servers
-            .iter()
-            .flatten()
-            .any(|server| server.is_bucket() && self.obstacles.silent.contains(&server))
+        let mut buckets = live.servers.iter().flatten().filter(|server| server.is_bucket());
+        buckets.any(|bucket| self.obstacles.silent.contains(&bucket))
     }
 
     /// Are there jobs that would free a full pool?

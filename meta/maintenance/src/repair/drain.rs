@@ -57,11 +57,9 @@ impl DrainCounter {
         let view = View { state, registry, now };
         let draining = state.disks.modes().filter(|(_, mode)| mode.is_draining());
         // Repair rebuilds the parts of a lost server in any rack.
-        let drains: BTreeMap<_, _> = draining
-            .map(|(server, mode)| {
-                (server, if view.may_return(server) { mode.drain } else { Drain::IgnoreRacks })
-            })
-            .collect();
+        let drain_of = |server, ordered| if view.may_return(server) { ordered } else { Drain::IgnoreRacks };
+        let drains =
+            BTreeMap::from_iter(draining.map(|(server, mode)| (server, drain_of(server, mode.drain))));
         let stays = |server: &ServerId| {
             view.liveness(*server) == ServerLiveness::Alive && !drains.contains_key(server)
         };

@@ -129,10 +129,9 @@ impl<'a> Planner<'a> {
     fn plan_slice(&mut self, info: SliceInfo) {
         let from = self.view.healthy(&info);
         let bytes = part_bytes(&info);
-        let mut sources: Vec<(u8, ServerId, Load)> = from
-            .iter()
-            .filter_map(|&(index, server)| Some((index, server, *self.loads.get(&server)?)))
-            .collect();
+        let loaded =
+            from.iter().filter_map(|&(index, server)| Some((index, server, *self.loads.get(&server)?)));
+        let mut sources: Vec<(u8, ServerId, Load)> = loaded.collect();
         if sources.len() < info.parts.len() || bytes == 0 {
             return;
         }
