@@ -142,11 +142,8 @@ impl Pass<'_> {
 
     fn list_removal(&mut self, id: InodeId, dot: Dot) -> Result<()> {
         let Some(claim) = claim_of(self.records(), id)? else { return Ok(()) };
-        self.set_conflict(
-            id,
-            Reason { tag: id, dot, ..Reason::of(ConflictKind::UndoneRemoval, &claim) },
-            true,
-        )
+        let reason = Reason { tag: id, dot, ..Reason::of(ConflictKind::UndoneRemoval, &claim) };
+        self.set_conflict(id, reason, true)
     }
 
     pub(crate) fn decide_presence(&mut self, id: InodeId) -> Result<()> {

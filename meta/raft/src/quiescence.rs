@@ -134,11 +134,8 @@ impl PresenceTable {
     pub fn idle_groups(&self) -> Vec<u64> {
         let others =
             self.peers.values().filter(|peer| peer.down_since.is_none()).flat_map(|peer| &peer.replicas);
-        others
-            .chain(&self.own)
-            .filter(|(_, one)| one.leads && one.idle_at.is_some())
-            .map(|(group, _)| group.0)
-            .collect()
+        let idle = others.chain(&self.own).filter(|(_, one)| one.leads && one.idle_at.is_some());
+        idle.map(|(group, _)| group.0).collect()
     }
 
     /// The running peer that leads a group in the latest term.

@@ -69,10 +69,8 @@ impl GroupRecord {
     /// The indexes of the entries that change the membership.
     pub fn member_changes(&self) -> impl Iterator<Item = u64> + '_ {
         let entries = if let Self::Append { entries, .. } = self { &entries[..] } else { &[] };
-        entries
-            .iter()
-            .filter(|entry| entry.get_entry_type() != EntryType::EntryNormal)
-            .map(|entry| entry.index)
+        let changes = entries.iter().filter(|entry| entry.get_entry_type() != EntryType::EntryNormal);
+        changes.map(|entry| entry.index)
     }
 }
 

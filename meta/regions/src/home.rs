@@ -173,10 +173,8 @@ impl Member {
         }
         let agreeing = |id: MemberId| {
             let peer = heard.get(&id).filter(|peer| peer.volume == self.volume && peer.phase.takes_part())?;
-            self.log
-                .agrees(records, peer, MemberId::HOME)
-                .unwrap_or(peer.position.epoch == epoch)
-                .then_some(peer)
+            let agrees = self.log.agrees(records, peer, MemberId::HOME);
+            agrees.unwrap_or(peer.position.epoch == epoch).then_some(peer)
         };
         // A member that has promised a later epoch may have got its last changes after its vote.
         let counted = self.majority_number(|id, region| {

@@ -331,11 +331,8 @@ impl Member {
 
     /// The first logged changes that a member with the vector `source` lacks.
     pub fn unsent(&self, records: &dyn Records, source: &Vector, limit: usize) -> Vec<Change> {
-        self.log
-            .beyond(records, source)
-            .filter_map(|id| Some(read_change(records, id)?.0))
-            .take(limit)
-            .collect()
+        let ids = self.log.beyond(records, source);
+        ids.filter_map(|id| Some(read_change(records, id)?.0)).take(limit).collect()
     }
 }
 

@@ -50,10 +50,8 @@ impl Roster {
 
     /// The members that are not removed.
     pub(crate) fn peers(&self) -> impl Iterator<Item = (MemberId, &Peer)> {
-        self.members
-            .iter()
-            .filter(|(_, enrolled)| enrolled.removal.is_none())
-            .map(|(id, enrolled)| (*id, &enrolled.peer))
+        let current = self.members.iter().filter(|(_, enrolled)| enrolled.removal.is_none());
+        current.map(|(id, enrolled)| (*id, &enrolled.peer))
     }
 
     pub(crate) fn peer(&self, id: MemberId) -> Option<&Peer> {

@@ -504,10 +504,8 @@ impl<M: StateMachine> FetchJob<M> {
             let worked = self.env.compute(self.config.fetch_bytes as usize, work).await;
             assembly = worked.map_err(|error| error.to_string())?;
         }
-        self.env
-            .compute(self.manifest.bytes as usize, move || assembly.finish(hash))
-            .await
-            .map_err(|error| error.to_string())
+        let finished = self.env.compute(self.manifest.bytes as usize, move || assembly.finish(hash)).await;
+        finished.map_err(|error| error.to_string())
     }
 
     /// Fetches a piece, and writes it to disk.
