@@ -118,13 +118,11 @@ pub(crate) async fn open_images(
                 let sum = |field: fn(&ImageInfo) -> u64| {
                     images.iter().map(|image| field(&image.info)).fold(0, u64::saturating_add)
                 };
+                let terms = images.iter().map(|image| image.info.terms.first().copied().unwrap_or(0));
                 let info = ImageInfo {
                     inodes: sum(|info| info.inodes),
                     bytes: sum(|info| info.bytes),
-                    terms: images
-                        .iter()
-                        .map(|image| image.info.terms.first().copied().unwrap_or(0))
-                        .collect(),
+                    terms: terms.collect(),
                     time: images[0].info.time,
                     groups: images.iter().map(|image| image.next.group).collect(),
                     indexes: images.iter().map(|image| image.info.index).collect(),

@@ -125,12 +125,9 @@ impl MetaServer {
         });
         let buckets =
             request.known.is_none().then(|| self.with_registry(|registry| registry.buckets.listed(now)));
+        let labels = buckets.iter().flatten().map(|(bucket, listed)| (bucket.0, listed.label.to_string()));
         Ok(ChunkServersReply {
-            buckets: buckets
-                .iter()
-                .flatten()
-                .map(|(bucket, listed)| (bucket.0, listed.label.to_string()))
-                .collect(),
+            buckets: labels.collect(),
             servers,
             lists,
             pools,

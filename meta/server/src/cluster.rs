@@ -75,6 +75,7 @@ impl Service {
 fn group_status(group: GroupId, view: &GroupView) -> GroupStatus {
     let raw = |replicas: Vec<ReplicaId>| replicas.into_iter().map(|replica| replica.0).collect();
     let leader_address = view.leader.as_ref().and_then(|(_, address)| address.as_ref());
+    let tables = view.loads.iter().map(|load| TableSize { name: load.what.into(), entries: load.value });
     GroupStatus {
         group: group.0,
         replica: view.answer.replica.map_or(0, |replica| replica.0),
@@ -95,11 +96,7 @@ fn group_status(group: GroupId, view: &GroupView) -> GroupStatus {
         journal_full: view.is_journal_full,
         inodes: None,
         quiescent: false,
-        tables: view
-            .loads
-            .iter()
-            .map(|load| TableSize { name: load.what.into(), entries: load.value })
-            .collect(),
+        tables: tables.collect(),
         space_level: match view.space_level {
             SpaceLevel::Enough => DiskSpaceLevel::Enough,
             SpaceLevel::NearlyFull => DiskSpaceLevel::NearlyFull,

@@ -232,13 +232,10 @@ impl Exports for Service {
         let directory = convert::inode("directory", request.directory)?;
         let state = self.server.confirmed_state().await?.1;
         let catalog = state.snapshots.catalog();
+        let mut exports = state.exports.records().iter().filter(|(_, record)| record.revoked.is_none());
         let is_root = catalog.of_root(directory).next().is_some()
             || catalog.schedules().any(|(root, _)| root == directory)
-            || state
-                .exports
-                .records()
-                .iter()
-                .any(|(_, record)| record.revoked.is_none() && record.export.root == directory);
+            || exports.any(|(_, record)| record.export.root == directory);
         Ok(CheckRootReply { is_root })
     }
 

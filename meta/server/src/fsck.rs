@@ -317,10 +317,8 @@ impl PartCheck<'_> {
             return Ok(BTreeMap::new());
         }
         if plant!("fsck-trusts-its-image", false, true) {
-            return Ok(slices
-                .iter()
-                .filter_map(|id| Some((*id, (self.state.data.slice(*id)?, false))))
-                .collect());
+            let in_image = slices.iter().filter_map(|id| Some((*id, (self.state.data.slice(*id)?, false))));
+            return Ok(in_image.collect());
         }
         let reply = self.leader.locate(self.state.layout.group(), slices).await?;
         for slot in reply.moved_slots.iter().filter_map(|slot| convert::slot("slot", *slot).ok()) {

@@ -250,10 +250,8 @@ impl MaintenanceRound<'_> {
         });
         for (server, left) in countdowns {
             // If the proposal fails, the next round repeats it.
-            let _ = self
-                .handle
-                .propose(CommandKind::ServerMode { server, change: ModeChange::CountDown(left) })
-                .await;
+            let change = ModeChange::CountDown(left);
+            let _ = self.handle.propose(CommandKind::ServerMode { server, change }).await;
         }
     }
 

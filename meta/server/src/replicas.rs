@@ -64,12 +64,9 @@ impl ReplicaTable {
 
     /// The groups that have a replica here, or need one.
     pub(super) fn groups(&self) -> Vec<GroupId> {
-        self.replicas
-            .lock()
-            .iter()
-            .filter(|(_, replica)| !matches!(replica, HostedReplica::Absent))
-            .map(|(group, _)| *group)
-            .collect()
+        let replicas = self.replicas.lock();
+        let hosted = replicas.iter().filter(|(_, replica)| !matches!(replica, HostedReplica::Absent));
+        hosted.map(|(group, _)| *group).collect()
     }
 
     /// Returns the group's handle if its replica is serving.

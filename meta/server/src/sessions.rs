@@ -171,14 +171,8 @@ impl Sessions {
 
     /// Checks one page of a group's sessions, and ends those that the root group has ended.
     pub(super) async fn end_sessions(&self, led: &Leader<'_>, from: &mut SessionId) {
-        let page: Vec<u64> = led
-            .state
-            .sessions
-            .records()
-            .iter_from(from)
-            .take(SESSIONS_MAX)
-            .map(|(session, _)| session.0)
-            .collect();
+        let records = led.state.sessions.records().iter_from(from);
+        let page: Vec<u64> = records.take(SESSIONS_MAX).map(|(session, _)| session.0).collect();
         *from = SessionId(page.get(SESSIONS_MAX - 1).map_or(0, |last| last + 1));
         if let Some(found) = self.find_sessions(&led.state, page).await
             && !found.ended.is_empty()

@@ -145,10 +145,8 @@ impl CalledVolume<'_> {
                 // To a deposed leader, a puller that is ahead would seem to have diverged.
                 self.handle.confirm_leadership().await?;
                 let requester = self.requester.clone();
-                Ok(self
-                    .handle
-                    .call_volume(self.volume, |reply| VolumeCall::Query { query, requester, reply })
-                    .await?)
+                let call = |reply| VolumeCall::Query { query, requester, reply };
+                Ok(self.handle.call_volume(self.volume, call).await?)
             }
             VolumeRequest::Watch { token, wait_ms } => {
                 let wait = Duration::from_millis(wait_ms.into());

@@ -249,10 +249,8 @@ impl Leaders {
     pub(crate) async fn ask_placement(&self, group: GroupId) -> Option<bool> {
         // This receipt confirms no report, and asks for none again.
         let receipt = Some(DamageReceipt::default());
-        let reply = self
-            .fetch_heartbeats(ListHeartbeatsRequest { group: group.0, receipt, ..Default::default() })
-            .await
-            .filter(|reply| !reply.members.is_empty())?;
+        let request = ListHeartbeatsRequest { group: group.0, receipt, ..Default::default() };
+        let reply = self.fetch_heartbeats(request).await.filter(|reply| !reply.members.is_empty())?;
         Some(reply.placement.contains(&self.identity.server.0))
     }
 

@@ -166,12 +166,11 @@ impl DrainService {
         loop {
             let Batch { slices, next } =
                 Batch::new(&state, state.data.slices_on(server, from), limit!(CHECKED_SLICES_MAX, 2));
-            check_retirement(View { state: &state, registry: &registry, now }, server, &slices).map_err(
-                |why| {
-                    probe!("a chunk server is still needed");
-                    still_needed(server, why)
-                },
-            )?;
+            let view = View { state: &state, registry: &registry, now };
+            check_retirement(view, server, &slices).map_err(|why| {
+                probe!("a chunk server is still needed");
+                still_needed(server, why)
+            })?;
             let survivors = Survivors::new(&state, &registry, now, &slices);
             let count = self.count_unconfirmed(&state, survivors, after, now + INVENTORIES_MAX);
             if let slices @ 1.. = plant!("retirement-trusts-the-registry", count.await, 0) {
@@ -211,10 +210,8 @@ impl DrainService {
             let client = ChunkClient::new(self.channels.to_server(&address, record.process));
             let reply = client.inventory(&request, end.min(self.now() + config.call_timeout)).await.ok()?;
             let parts = listed_parts(state, &reply);
-            let next = parts
-                .last()
-                .map(|listed| listed.part)
-                .filter(|next| !reply.complete && after < Some(*next) && *next < last);
+            let next = parts.last().map(|listed| listed.part);
+            let next = next.filter(|next| !reply.complete && after < Some(*next) && *next < last);
             Some((server, parts, next, last))
         };
         let first_page = |(server, last)| list(server, start, last);

@@ -130,11 +130,8 @@ impl Findings {
             let original = state.undo.original_of(inode);
             let place = if state.is_hidden(inode) { " in the trash" } else { "" };
             let place = if original == inode { place } else { " in a snapshot" };
-            self.add(
-                kind,
-                Some(original),
-                format!("{bytes} bytes{place} {what}; at offset {offset}, {}", faults.join(", ")),
-            );
+            let text = format!("{bytes} bytes{place} {what}; at offset {offset}, {}", faults.join(", "));
+            self.add(kind, Some(original), text);
         }
     }
 

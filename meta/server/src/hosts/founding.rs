@@ -54,10 +54,8 @@ impl Founding {
     ) -> Result<Self, MetaServerError> {
         let mut rng = env.secrets("founding");
         let (cluster, master_key) = (ClusterId(rng.between(1, u64::MAX)), MasterKey(random_bytes(&mut rng)));
-        let start = certificates
-            .claims(Principal::meta(ServerId(1)), env.clock().wall(), &mut rng)
-            .validity
-            .not_before;
+        let claims = certificates.claims(Principal::meta(ServerId(1)), env.clock().wall(), &mut rng);
+        let start = claims.validity.not_before;
         let authority =
             env.authority().create_authority(cluster, Validity::starting(start, AUTHORITY_LIFETIME))?;
         let sealed_key = env.authority().seal(&master_key, &authority.key.0)?;

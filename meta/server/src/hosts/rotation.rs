@@ -117,10 +117,8 @@ impl HostsService {
 
     fn has_old_master_key(&self, state: &State) -> bool {
         let stored = self.master_keys();
-        state
-            .hosts
-            .open_authority(self.env.authority(), &stored)
-            .is_ok_and(|(_, current)| !stored.contains(&current))
+        let opened = state.hosts.open_authority(self.env.authority(), &stored);
+        opened.is_ok_and(|(_, current)| !stored.contains(&current))
     }
 
     async fn spread_master_key(&self, view: &GroupView, steps: u64) {

@@ -129,12 +129,8 @@ impl Signer<'_> {
     }
 
     fn certify(&self, claims: &Claims, request: Bytes, hosts: &[String]) -> Result<Bytes, Status> {
-        let signed = self.hosts.env.authority().sign_for_hosts(
-            &self.authority,
-            &SigningRequest(request),
-            claims,
-            hosts,
-        );
+        let request = SigningRequest(request);
+        let signed = self.hosts.env.authority().sign_for_hosts(&self.authority, &request, claims, hosts);
         Ok(signed.map_err(invalid)?.0)
     }
 }

@@ -123,10 +123,9 @@ impl MaintenanceRound<'_> {
             inventory::record_findings(&self.state, registry, self.now(), server, incarnation, &found)
         });
         let due = self.now() + self.stray_wait();
-        found
-            .strays
-            .iter()
-            .for_each(|listed| self.leadership.queues.lock().strays.found(server, listed.part, due));
+        for listed in &found.strays {
+            self.leadership.queues.lock().strays.found(server, listed.part, due);
+        }
         if !found.garbage.is_empty() {
             probe!("inventory scan finds garbage parts");
             let parts = Vec::from_iter(found.garbage.iter().map(|listed| listed.part));

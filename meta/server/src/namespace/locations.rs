@@ -115,11 +115,8 @@ impl Locations {
         let mut slices =
             Vec::from_iter(extents.iter().filter_map(|extent| state.data.resolve_slice(extent.slice)));
         self.locate(&extents, extents.len(), &mut slices).await?;
-        match slices
-            .iter()
-            .filter_map(|info| info.format.key)
-            .find(|version| keyring.keys.is_destroyed(*version))
-        {
+        let mut versions = slices.iter().filter_map(|info| info.format.key);
+        match versions.find(|version| keyring.keys.is_destroyed(*version)) {
             Some(version) => Err(Status::invalid(format!("the data are erased with key version {version}"))),
             None => Ok(()),
         }

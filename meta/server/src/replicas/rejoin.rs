@@ -176,11 +176,9 @@ async fn ask_replica(
                 return (ReplicaId(reply.replica), ask_members(server, group, &address, seeds).await);
             }
             Ok(reply) if reply.unsupported_level != 0 => {
-                server
-                    .config
-                    .process
-                    .check_cluster(reply.unsupported_level)
-                    .unwrap_or_else(|why| env.halt(why));
+                if let Err(why) = server.config.process.check_cluster(reply.unsupported_level) {
+                    env.halt(why);
+                }
             }
             Err(CallError::Status(status)) if status.code == Code::NotLeader && status.leader.is_some() => {
                 hint = status.leader;

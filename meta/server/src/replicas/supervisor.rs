@@ -193,11 +193,8 @@ pub(crate) async fn supervise(
         let (state, manifest) = match load(env, group, &recovered).await {
             Ok(loaded) => loaded,
             Err(LoadError::Gone(why)) => {
-                start = lost_replica(
-                    why,
-                    recovered.members.clone(),
-                    plant!("lost-snapshot-taken-as-already-fenced", false, true),
-                );
+                let is_fenced = plant!("lost-snapshot-taken-as-already-fenced", false, true);
+                start = lost_replica(why, recovered.members.clone(), is_fenced);
                 continue;
             }
             Err(LoadError::Failed(why)) => return env.halt(why),

@@ -62,12 +62,10 @@ impl SlotMovesService {
     ) -> Result<MoveSlotsReply, Status> {
         let (handle, _, state) = self.leading_group(source, self.replica(source)?).await?;
         let busy = || Status::unavailable(format!("group {} is busy with another move", source.0));
-        let _alone = self
-            .tables(source)
-            .moving_slots
-            .try_lock()
-            .filter(|_| state.moves.departure(&state.layout).is_none())
-            .ok_or_else(busy)?;
+        let _alone = self.tables(source).moving_slots.try_lock().ok_or_else(busy)?;
+        if state.moves.departure(&state.layout).is_some() {
+            return Err(busy());
+        }
         let slots_max = SLOTS_MAX.min(self.payload_bytes_max() / LINE_BYTES);
         let batch = &choose(&state, slots_max);
         drop(state);

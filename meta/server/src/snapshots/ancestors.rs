@@ -85,10 +85,9 @@ impl HistoryService {
             }
             let answers = self.ask_about_past(&questions, failed).await;
             if answers.iter().any(Option::is_some) {
-                questions
-                    .into_iter()
-                    .zip(answers)
-                    .for_each(|(question, answer)| ancestry.learn(question, answer));
+                for (question, answer) in questions.into_iter().zip(answers) {
+                    ancestry.learn(question, answer);
+                }
             } else {
                 mooseng_core::probe!("the sweep waits for another group");
             }

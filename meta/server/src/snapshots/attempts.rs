@@ -282,9 +282,7 @@ impl<'a> Attempt<'a> {
             results.push((root, found.as_ref().map(|found| found.contains(&root)).map_err(Failure::clone)));
         }
         results.retain(|(_, exists)| *exists != Ok(true));
-        results
-            .into_iter()
-            .map(|(root, exists)| (root, exists.err().unwrap_or(Failure::NoDirectory)))
-            .collect()
+        let failure = |exists: Result<_, Failure>| exists.err().unwrap_or(Failure::NoDirectory);
+        results.into_iter().map(|(root, exists)| (root, failure(exists))).collect()
     }
 }

@@ -112,10 +112,8 @@ impl HistoryService {
         if root.inode != 0 {
             let directory = convert::inode("root.inode", root.inode)?;
             let catalog = state.snapshots.catalog();
-            let newest = catalog
-                .numbers_of(directory, catalog.last())
-                .next()
-                .and_then(|number| catalog.record(number));
+            let newest_number = catalog.numbers_of(directory, catalog.last()).next();
+            let newest = newest_number.and_then(|number| catalog.record(number));
             let path = match root.path.is_empty() {
                 true => newest.map(|record| record.request.path.clone()).unwrap_or_default(),
                 false => parse_path(&root.path)?.0,
@@ -149,10 +147,8 @@ impl HistoryService {
         }
         // The sweep drops no record of a snapshot that still exists after the answers.
         let catalog = self.confirmed(GroupId::ROOT).await?.2.snapshots.catalog();
-        Ok(snapshots
-            .iter()
-            .all(|number| catalog.record(SnapshotNumber(*number)).is_some())
-            .then_some(answers))
+        let all_exist = snapshots.iter().all(|number| catalog.record(SnapshotNumber(*number)).is_some());
+        Ok(all_exist.then_some(answers))
     }
 
     /// Leaves time for the reply, so that the caller stays with this server.

@@ -53,11 +53,8 @@ impl MetaServer {
     /// A lookup in a session would recall the delegations on the path, and wait for a holder that hangs.
     async fn resolve_path(&self, root: &State, path: &[u8]) -> Result<InodeId, Status> {
         let missing = || Status::invalid("path: does not exist; for a removed file, see `mooseng file find`");
-        let names: Result<Vec<_>, _> = path
-            .split(|byte| *byte == b'/')
-            .filter(|name| !name.is_empty())
-            .map(|name| Name::new(name.to_vec()))
-            .collect();
+        let components = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
+        let names: Result<Vec<_>, _> = components.map(|name| Name::new(name.to_vec())).collect();
         let mut inode = InodeId::ROOT;
         for name in names.map_err(|_| missing())? {
             inode = self.look_up(root, inode, &name).await?.ok_or_else(missing)?;
@@ -79,11 +76,8 @@ fn apply_reports(reply: &mut ListHoldingsReply, question: &HoldingsQuestion, cli
     for (session, client) in clients {
         let created = client.open_files.iter().flat_map(|open| &open.created).copied();
         let wanted = created.filter(|inode| *inode == question.inode || session.0 == question.session);
-        reply.holdings.extend(
-            wanted
-                .filter_map(InodeId::from_raw)
-                .map(|inode| Holding::new(HoldingKind::Write, *session, inode)),
-        );
+        let files = wanted.filter_map(InodeId::from_raw);
+        reply.holdings.extend(files.map(|inode| Holding::new(HoldingKind::Write, *session, inode)));
     }
     reply.sort_and_limit();
     for holding in &mut reply.holdings {

@@ -70,10 +70,8 @@ fn own_contact(state: &State) -> Contact {
     let revoked = state.hosts.revoked().filter(|principal| principal.role() == Role::Gateway);
     let revoked_gateways = BTreeSet::from_iter(revoked.map(|principal| principal.name().to_owned()));
     let entries = state.volumes.federation().into_iter().flat_map(|federation| federation.gateways.values());
-    let gateways = entries
-        .filter(|entry| !revoked_gateways.contains(&entry.name))
-        .map(|entry| entry.public.clone())
-        .collect();
+    let admitted = entries.filter(|entry| !revoked_gateways.contains(&entry.name));
+    let gateways = admitted.map(|entry| entry.public.clone()).collect();
     let trusted = state.authorities().into_iter().flat_map(|current| [current.signing, current.other]);
     let authorities = trusted.filter(|bytes| !bytes.is_empty()).map(Certificate).collect();
     Contact { gateways, authorities, revoked_gateways }
@@ -81,11 +79,9 @@ fn own_contact(state: &State) -> Contact {
 
 /// Only operators may see the names of files.
 fn without_names(mut report: RegionReport) -> RegionReport {
-    report
-        .table
-        .iter_mut()
-        .flat_map(|table| table.volumes.values_mut())
-        .for_each(|volume| volume.path.clear());
+    for volume in report.table.iter_mut().flat_map(|table| table.volumes.values_mut()) {
+        volume.path.clear();
+    }
     for status in report.gateways.iter_mut().flat_map(|gateway| &mut gateway.volumes) {
         if let Phase::Stopped { reason } = &mut status.progress.phase {
             reason.clear();

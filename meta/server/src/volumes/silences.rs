@@ -29,10 +29,8 @@ impl Silences {
         let others = recorded.filter(|name| *name != sender);
         self.since =
             others.map(|name| (name.clone(), self.since.get(name).copied().unwrap_or(now))).collect();
-        self.since
-            .iter()
-            .find(|(_, since)| now.since(**since) >= FORGOTTEN_AFTER)
-            .map(|(name, _)| name.clone())
+        let forgotten = self.since.iter().find(|(_, since)| now.since(**since) >= FORGOTTEN_AFTER);
+        forgotten.map(|(name, _)| name.clone())
     }
 }
 

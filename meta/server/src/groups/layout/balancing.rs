@@ -94,12 +94,8 @@ impl LayoutService {
             };
             (is_root || self.leader_of(group).is_some()).then_some((group, weighed))
         };
-        let groups = Vec::from_iter(
-            root.layout
-                .ready_groups()
-                .filter(|group| root.layout.removal(*group).is_none())
-                .filter_map(weigh),
-        );
+        let kept = root.layout.ready_groups().filter(|group| root.layout.removal(*group).is_none());
+        let groups = Vec::from_iter(kept.filter_map(weigh));
         let open = root.layout.groups().filter(|group| root.layout.removal(*group) <= Some(Removal::Leaving));
         WeighedCluster {
             is_complete: groups.len() == open.count(),

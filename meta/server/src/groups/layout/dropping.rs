@@ -69,12 +69,9 @@ pub(super) fn has_member(survey: &GroupSurvey, is_meant: impl Fn(&SurveyedVoter)
 impl MetaServer {
     /// Is the group gone, or does its leader confirm that it has no such member, and that no election can need one?
     async fn is_removed(&self, group: GroupId, is_meant: impl Fn(&SurveyedVoter) -> bool) -> bool {
+        let is_absent = |survey: GroupSurvey| !survey.changing_voters && !has_member(&survey, is_meant);
         plant!("removed-group-keeps-its-replicas", self.known_groups.is_removed(group), false)
-            || self
-                .layout
-                .survey_group(group)
-                .await
-                .is_ok_and(|survey| !survey.changing_voters && !has_member(&survey, is_meant))
+            || self.layout.survey_group(group).await.is_ok_and(is_absent)
     }
 
     async fn fence_if_removed(&self, group: GroupId) -> Option<()> {

@@ -30,14 +30,8 @@ impl LayoutService {
         let mut groups = vec![self.survey_group(GroupId::ROOT).await.ok()?];
         for group in self.groups().into_iter().skip(1) {
             let leader = self.leader_of(group)?;
-            groups.push(
-                self.known_groups
-                    .reports
-                    .lock()
-                    .survey(group)
-                    .filter(|survey| survey.leader == leader.0)?
-                    .clone(),
-            );
+            let survey = self.known_groups.reports.lock().survey(group).cloned();
+            groups.push(survey.filter(|survey| survey.leader == leader.0)?);
         }
         let (_, _, root) = self.leading().await.ok().filter(|_| !self.upgrade.is_permitting_restarts())?;
         let is_placed = |survey: &GroupSurvey| {

@@ -43,16 +43,11 @@ impl LayoutService {
             let silence = view.silence(replica, now);
             let is_replaceable = roster.servers.contains_key(&member.server) && !entry.is_in_maintenance;
             let is_dead = is_replaceable && silence >= Some(self.config.driver.voter_dead_after);
-            (
-                member.server,
-                Candidate {
-                    rack: entry.rack,
-                    is_down: silence.is_some(),
-                    is_dead,
-                    is_leaving: entry.is_leaving,
-                    memory: self.memory_of(member.server),
-                },
-            )
+            let is_down = silence.is_some();
+            let memory = self.memory_of(member.server);
+            let candidate =
+                Candidate { rack: entry.rack, is_down, is_dead, is_leaving: entry.is_leaving, memory };
+            (member.server, candidate)
         });
         all.collect()
     }
@@ -69,11 +64,8 @@ impl LayoutService {
                 self.known_groups.reports.lock().weight(group).map_or(0, |weight| weight.memory);
             (group, PlacedGroup { placement: root.layout.placement(group).cloned(), voters, memory_bytes })
         });
-        let balancer = ReplicaBalancer::new(
-            self.candidates(&view, &root),
-            view.answer.members.voting_servers(),
-            groups.collect(),
-        );
+        let voters = view.answer.members.voting_servers();
+        let balancer = ReplicaBalancer::new(self.candidates(&view, &root), voters, groups.collect());
         // Without hosts, each learner is about to vote in all groups.
         let moving_max = if may_spread && root.roster().is_some() { steps_max(&root) } else { 0 };
         for (group, placement) in balancer.decide(moving_max) {
