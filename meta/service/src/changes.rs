@@ -315,13 +315,8 @@ impl FileStateMachine {
         let (state, now) = (&self.group.state, self.group.now());
         let user = (state.export_of(session), uid);
         self.inline_use.add(user, inline_memory(op), now);
-        self.back_pressure.pause(
-            user,
-            op,
-            (before, state.data.usage()),
-            state.disks.chunk_servers().len(),
-            now,
-        )
+        let servers = state.disks.chunk_servers().len();
+        self.back_pressure.pause(user, op, (before, state.data.usage()), servers, now)
     }
 
     fn effects(&mut self, effects: &[Effect], index: u64, term: u64) {

@@ -165,10 +165,8 @@ impl FileStateMachine {
         if !state.delegations.has_any() {
             return;
         }
-        let is_moving = state
-            .moves
-            .departure(&state.layout)
-            .is_some_and(|departure| departure.outcome == MoveOutcome::Pending);
+        let departure = state.moves.departure(&state.layout);
+        let is_moving = departure.is_some_and(|departure| departure.outcome == MoveOutcome::Pending);
         let copies = self.inline_copies();
         let mut outdated = state.outdated_delegations();
         for (directory, holder) in state.delegations.all() {

@@ -196,12 +196,8 @@ impl FileStateMachine {
             return Some(read);
         };
         let held = &self.delegations.reads;
-        if self.group.state.has_share(
-            read.session,
-            held.len(),
-            HELD_MAX,
-            held.iter().map(|held| held.call.session),
-        ) {
+        let holders = held.iter().map(|held| held.call.session);
+        if self.group.state.has_share(read.session, held.len(), HELD_MAX, holders) {
             read.trace.enter(Stage::Recall, &self.group.env);
             let until = self.group.now() + self.leasing.table.config().hold();
             self.delegations.reads.push(Held { call: read, awaited, until });

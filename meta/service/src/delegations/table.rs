@@ -90,10 +90,8 @@ impl SessionRecalls {
     }
 
     fn is_overdue(&self) -> bool {
-        self.directories
-            .values()
-            .filter_map(|recall| recall.sent)
-            .any(|sent| self.polled >= self.stored.clamp(sent, sent + STORING_MAX) + RETURN_MAX)
+        let mut sent_at = self.directories.values().filter_map(|recall| recall.sent);
+        sent_at.any(|sent| self.polled >= self.stored.clamp(sent, sent + STORING_MAX) + RETURN_MAX)
     }
 }
 

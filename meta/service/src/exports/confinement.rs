@@ -126,11 +126,8 @@ impl FileStateMachine {
         if state.layout.group() != GroupId::ROOT {
             return;
         }
-        let sessions: Vec<SessionId> = state
-            .exports
-            .revoked_principals()
-            .flat_map(|principal| state.sessions.of_principal(principal))
-            .collect();
+        let revoked = state.exports.revoked_principals();
+        let sessions: Vec<SessionId> = revoked.flat_map(|id| state.sessions.of_principal(id)).collect();
         for session in sessions {
             // Only a ready leader calls this, so it cannot fail.
             let _ = self.evict(session);

@@ -254,12 +254,10 @@ impl<'a> Gate<'a> {
             || if rule.is_some_and(|rule| rule.writable) { Ok(()) } else { Err(Refusal::ReadOnly) };
         match request {
             ReadRequest::KeepAlive | ReadRequest::Release { .. } => Ok(()),
-            ReadRequest::Admit => self
-                .state
-                .sessions
-                .of_principal(self.requester.id)
-                .nth(SESSIONS_MAX - 1)
-                .map_or(Ok(()), |_| Err(Refusal::NoSpace)),
+            ReadRequest::Admit => {
+                let mut own = self.state.sessions.of_principal(self.requester.id);
+                if own.nth(SESSIONS_MAX - 1).is_some() { Err(Refusal::NoSpace) } else { Ok(()) }
+            }
             ReadRequest::Query { caller, query, attrs_wanted, siblings, .. } => {
                 siblings.retain(|inode| self.surely_reaches(*inode));
                 self.reach(query.inode())?;

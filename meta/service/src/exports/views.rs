@@ -281,11 +281,8 @@ impl Gate<'_> {
             if limit == offset {
                 probe!("a slice of a snapshot may have later bytes");
                 let file = holder(offset);
-                let held = shared
-                    .extents
-                    .into_iter()
-                    .take(SEPARATED_MAX)
-                    .filter(|extent| holder(extent.offset) == file);
+                let first_extents = shared.extents.into_iter().take(SEPARATED_MAX);
+                let held = first_extents.filter(|extent| holder(extent.offset) == file);
                 return Err(Separation::FromLaterBytes { file, extents: held.collect() });
             }
             // A shorter map needs no verdict of another group.

@@ -117,12 +117,9 @@ impl KnownGroups {
 
     /// The groups that will never own a slot again.
     pub fn closed(&self) -> BTreeSet<GroupId> {
-        self.removals
-            .lock()
-            .iter()
-            .filter(|(_, removal)| **removal != Removal::Leaving)
-            .map(|(group, _)| *group)
-            .collect()
+        let removals = self.removals.lock();
+        let gone = removals.iter().filter(|(_, removal)| **removal != Removal::Leaving);
+        gone.map(|(group, _)| *group).collect()
     }
 
     /// The groups that exist, in order.

@@ -147,10 +147,8 @@ impl KnownMemory {
         let level = |memory: MetadataMemory| {
             MetadataMemory { used: memory.used.saturating_sub(bytes), ..memory }.level()
         };
-        peers
-            .filter_map(|server| self.of_peer(server, now))
-            .map(level)
-            .fold(level(self.own), MemoryLevel::max)
+        let levels = peers.filter_map(|server| self.of_peer(server, now)).map(level);
+        levels.fold(level(self.own), MemoryLevel::max)
     }
 }
 

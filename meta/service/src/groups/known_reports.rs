@@ -77,9 +77,8 @@ impl KnownReports {
     }
 
     pub(super) fn awaiting(&self, session: SessionId) -> impl Iterator<Item = GroupId> {
-        self.awaited
-            .iter()
-            .filter(move |(_, sessions)| sessions.binary_search(&session.0).is_ok())
-            .map(|(group, _)| *group)
+        let waiting =
+            self.awaited.iter().filter(move |(_, sessions)| sessions.binary_search(&session.0).is_ok());
+        waiting.map(|(group, _)| *group)
     }
 }

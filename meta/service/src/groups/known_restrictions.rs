@@ -43,12 +43,8 @@ impl Expiring {
     }
 
     fn current(&self, now: Instant, count_max: usize) -> BTreeSet<InodeId> {
-        self.0
-            .iter()
-            .filter(|(_, until)| now < **until)
-            .map(|(directory, _)| *directory)
-            .take(count_max)
-            .collect()
+        let current = self.0.iter().filter(|(_, until)| now < **until);
+        current.map(|(directory, _)| *directory).take(count_max).collect()
     }
 }
 

@@ -356,11 +356,8 @@ impl FileStateMachine {
         for proposal in std::mem::take(&mut self.leasing.parked) {
             // The client has stopped waiting and will retry.
             if proposal.reply.is_canceled() {
-                self.leasing.table.expect_retry(
-                    proposal.change.number,
-                    proposal.change.session,
-                    self.group.now(),
-                );
+                let change = &proposal.change;
+                self.leasing.table.expect_retry(change.number, change.session, self.group.now());
                 self.leasing.table.finish(proposal.change.number);
             } else if !self.is_still_confined(&proposal.kind, &proposal.client) {
                 self.leasing.table.finish(proposal.change.number);

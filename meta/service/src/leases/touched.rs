@@ -30,19 +30,9 @@ pub fn touched(state: &State, op: &Op) -> Vec<InodeId> {
         let target = plant!("replaced-inode-not-recalled", target, None);
         let resolve =
             |(parent, name): (InodeId, &Name)| state.find(parent, name).ok().map(|(_, inode)| inode);
-        touched.extend(
-            [
-                plant!(
-                    "renamed-inode-not-recalled",
-                    source,
-                    source.filter(|_| !matches!(op, Op::Rename { .. }))
-                ),
-                target,
-            ]
-            .into_iter()
-            .flatten()
-            .filter_map(resolve),
-        );
+        let source =
+            plant!("renamed-inode-not-recalled", source, source.filter(|_| !matches!(op, Op::Rename { .. })));
+        touched.extend([source, target].into_iter().flatten().filter_map(resolve));
     }
     touched.sort_unstable();
     touched.dedup();

@@ -79,9 +79,8 @@ impl LeaseTable {
 
     /// Must a new change wait for a reader? Not if it has waited in vain before, or may precede a lease's return.
     pub(super) fn yields_to_reader(&self, session: SessionId, inode: InodeId, now: Instant) -> bool {
-        self.turns
-            .current(inode, now)
-            .is_some_and(|reader| reader != session && !self.waiters.excludes(reader, inode))
+        let reader = self.turns.current(inode, now);
+        reader.is_some_and(|reader| reader != session && !self.waiters.excludes(reader, inode))
             && !self.holds(session, inode)
             && plant!("reader-gets-no-turn", true, false)
     }

@@ -44,12 +44,8 @@ impl AwaitedSessions {
             updated: now,
             since: list.sessions.into_iter().map(since).collect(),
         };
-        timers
-            .since
-            .iter()
-            .filter(|(_, since)| now.since(**since) >= wait_max)
-            .map(|(session, _)| *session)
-            .collect()
+        let overdue = timers.since.iter().filter(|(_, since)| now.since(**since) >= wait_max);
+        overdue.map(|(session, _)| *session).collect()
     }
 }
 

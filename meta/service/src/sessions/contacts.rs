@@ -111,10 +111,8 @@ impl Contacts {
             spared(session)
                 && (!self.evicted.contains(&session) || plant!("eviction-ignores-leases", true, false))
         };
-        let over = self
-            .last_contact
-            .iter()
-            .filter(|(session, last_contact)| is_due(session, last_contact) && !spared(**session));
+        let due = self.last_contact.iter().filter(|(session, last_contact)| is_due(session, last_contact));
+        let over = due.filter(|(session, _)| !spared(**session));
         let out: Vec<SessionId> = over.map(|(session, _)| *session).take(count_max).collect();
         for session in &out {
             self.last_contact.insert(*session, now);

@@ -32,11 +32,8 @@ impl FileStateMachine {
             ),
         };
         let held = BTreeSet::from_iter(holdings.iter().map(|holding| holding.inode).chain([question.inode]));
-        holdings.extend(
-            self.waits()
-                .filter(|wait| wait.session == session.0 || held.contains(&wait.inode))
-                .take(TAKEN_MAX),
-        );
+        let related = self.waits().filter(|wait| wait.session == session.0 || held.contains(&wait.inode));
+        holdings.extend(related.take(TAKEN_MAX));
         let mut reply =
             ListHoldingsReply { holdings, awaits_attach: !is_attached, ..ListHoldingsReply::default() };
         reply.sort_and_limit();
@@ -104,10 +101,9 @@ impl FileStateMachine {
     }
 
     fn waits(&self) -> impl Iterator<Item = Holding> {
-        let for_locks = self
-            .lock_waits
-            .waiting()
-            .map(|wait| with_lock(HoldingKind::LockWait, wait.session, wait.inode, &wait.lock));
+        let waits = self.lock_waits.waiting();
+        let for_locks =
+            waits.map(|wait| with_lock(HoldingKind::LockWait, wait.session, wait.inode, &wait.lock));
         let for_recalls =
             self.leasing.waiting().chain(self.reads.waiting()).chain(self.delegations.waiting());
         for_locks

@@ -313,11 +313,9 @@ impl Opens {
         }
         let is_released =
             |inode: &InodeId| released.get(inode).is_some_and(|released| *released > update.number);
-        let open: Vec<InodeId> = inodes
-            .iter()
-            .copied()
-            .filter(|inode| !is_released(inode) || plant!("attach-revives-released-file", false, true))
-            .collect();
+        let is_open =
+            |inode: &InodeId| !is_released(inode) || plant!("attach-revives-released-file", false, true);
+        let open: Vec<InodeId> = inodes.iter().copied().filter(is_open).collect();
         open.iter().for_each(|inode| entry.hold(*inode, update.number, writes.contains(inode)));
         open.into_iter().for_each(|inode| self.holders.insert(inode, update.session));
         Ok(())

@@ -191,11 +191,8 @@ impl FileStateMachine {
 
     /// The group's move, if its slots are frozen and this replica is responsible for them.
     fn frozen_departure(&self) -> Option<&Departure> {
-        self.group
-            .state
-            .moves
-            .departure(&self.group.state.layout)
-            .filter(|departure| departure.is_frozen && self.group.is_ready_leader())
+        let departure = self.group.state.moves.departure(&self.group.state.layout);
+        departure.filter(|departure| departure.is_frozen && self.group.is_ready_leader())
     }
 
     /// Must the changes of the departing slots wait?

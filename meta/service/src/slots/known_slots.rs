@@ -64,11 +64,8 @@ impl KnownSlots {
         if self.groups.get(&state.layout.group()).is_none_or(|summary| summary.moves == self.moves) {
             return BTreeMap::new();
         }
-        self.table
-            .moved()
-            .filter(|(slot, line)| state.layout.may_learn(*slot, *line))
-            .take(count_max)
-            .collect()
+        let new = self.table.moved().filter(|(slot, line)| state.layout.may_learn(*slot, *line));
+        new.take(count_max).collect()
     }
 
     /// Adopts the moves that another server knows of.

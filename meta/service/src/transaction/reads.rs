@@ -44,11 +44,8 @@ impl TransactionLeader {
         }
         let due = plant!("control-every-read-queries-the-outcome", cx.now + GRACE, cx.now);
         let deadline = cx.now + TIMEOUT;
-        self.review_read(
-            cx,
-            id,
-            Read { caller, query, due, deadline, evaluation: None, reserved: Vec::new() },
-        );
+        let read = Read { caller, query, due, deadline, evaluation: None, reserved: Vec::new() };
+        self.review_read(cx, id, read);
     }
 
     pub(super) fn is_needed_by_read(&self, items: &[Item]) -> bool {
@@ -65,10 +62,8 @@ impl TransactionLeader {
         let state = cx.state;
         // Once an intent is gone, its commit record may be, too. The coordinator would then report an abort.
         let is_outdated = |evaluation: &mut Evaluation| {
-            evaluation
-                .unconfirmed
-                .iter()
-                .any(|intent| state.transactions.intents_table().get(intent).is_none())
+            let intents = state.transactions.intents_table();
+            evaluation.unconfirmed.iter().any(|intent| intents.get(intent).is_none())
         };
         if read.evaluation.take_if(is_outdated).is_some() {
             read.due = cx.now;

@@ -91,10 +91,8 @@ impl Demands {
         let lost = BTreeSet::from_iter(self.lost.keys().map(|range| range.slice));
         let reads = self.reads.keys().flat_map(|(file, offset)| {
             let end = offset.saturating_add(AHEAD_BYTES);
-            state
-                .missing_at(*file, *offset, &lost)
-                .into_iter()
-                .filter(move |missing| missing.range.offset < end)
+            let missing = state.missing_at(*file, *offset, &lost);
+            missing.into_iter().filter(move |missing| missing.range.offset < end)
         });
         let repairs = self.lost.keys().flat_map(|range| state.missing_at(range.file, range.offset, &lost));
         let mut listed = BTreeSet::new();

@@ -186,18 +186,13 @@ impl FileStateMachine {
         };
         let Some(member) = self.group.state.volume_member(step.volume) else { return kept };
         for change in batch.changes.iter().filter(|change| !member.vector.has(change.id)) {
-            let request = change
-                .origin
-                .as_ref()
-                .map(|origin| origin.request)
-                .filter(|request| request.region == member.region);
+            let request = change.origin.as_ref().map(|origin| origin.request);
+            let request = request.filter(|request| request.region == member.region);
             for inode in changed_inodes(change) {
                 let lease = request.and_then(|request| {
                     let dropped = led.dropped.get(&(request.session, request.sequence))?;
-                    dropped
-                        .inodes
-                        .contains(&inode)
-                        .then_some(KeptLease { session: request.session, given_up: dropped.given_up })
+                    let kept = KeptLease { session: request.session, given_up: dropped.given_up };
+                    dropped.inodes.contains(&inode).then_some(kept)
                 });
                 kept.entry(inode).or_insert(lease).take_if(|earlier| Some(*earlier) != lease);
             }

@@ -78,9 +78,7 @@ impl FileStateMachine {
         let fitting = self
             .remote_orphans(volume)
             .filter(|(file, _)| state.attr(*file).is_some_and(|attr| attr.size <= bytes_max));
-        fitting
-            .flat_map(|(file, offset)| state.missing_at(file, offset, &BTreeSet::new()))
-            .take(count_max)
-            .collect()
+        let missing = fitting.flat_map(|(file, offset)| state.missing_at(file, offset, &BTreeSet::new()));
+        missing.take(count_max).collect()
     }
 }

@@ -87,10 +87,8 @@ impl Safety {
 
     /// Leaves out the voters whose last report fails the test.
     pub(super) fn hears_majority_with(&self, now: Instant, test: impl Fn(&Progress) -> bool) -> bool {
-        let heard = self
-            .contacts(now)
-            .filter(|(member, is_heard)| *is_heard && self.heard.get(member).is_none_or(&test))
-            .count();
+        let in_contact = self.contacts(now).filter(|(_, is_heard)| *is_heard);
+        let heard = in_contact.filter(|(member, _)| self.heard.get(member).is_none_or(&test)).count();
         2 * heard >= self.contacts(now).count()
     }
 

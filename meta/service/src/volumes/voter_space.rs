@@ -56,11 +56,8 @@ impl VoterSpace {
 
     fn unreported_bytes(&self, member: MemberId, now: Instant) -> u64 {
         let Some(Unreported { lag_bytes, acknowledged }) = self.0.get(&member) else { return 0 };
-        acknowledged
-            .iter()
-            .filter(|(end, _)| now < *end)
-            .map(|(_, bytes)| *bytes)
-            .fold(*lag_bytes, u64::saturating_add)
+        let recent = acknowledged.iter().filter(|(end, _)| now < *end);
+        recent.map(|(_, bytes)| *bytes).fold(*lag_bytes, u64::saturating_add)
     }
 }
 

@@ -81,12 +81,10 @@ impl FileStateMachine {
         match self.config.remote_directories_percent {
             Some(percent) if draw % 100 >= u64::from(percent) => own,
             Some(_) => owners.find(|owner| *owner != own).unwrap_or(own),
-            None => place(
-                state,
-                *parent,
-                &self.known_groups.slots.lock().sizes(self.config.overfull_records_min),
-                owners,
-            ),
+            None => {
+                let sizes = self.known_groups.slots.lock().sizes(self.config.overfull_records_min);
+                place(state, *parent, &sizes, owners)
+            }
         }
     }
 

@@ -137,10 +137,9 @@ impl FileStateMachine {
         let waiting = self.transactions.changes.get(&(*session, *sequence)).ok_or(Obstacle::Busy)?;
         if !self.is_still_confined(kind, &waiting.client) {
             // The change ends, and the gate decides its retry.
-            self.transactions
-                .changes
-                .entry((*session, *sequence))
-                .and_modify(|waiting| waiting.refusal = Some(Denied::Overloaded));
+            if let Some(waiting) = self.transactions.changes.get_mut(&(*session, *sequence)) {
+                waiting.refusal = Some(Denied::Overloaded);
+            }
             return Err(Obstacle::NoSpace);
         }
         let change = waiting.change;
