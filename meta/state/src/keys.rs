@@ -134,10 +134,8 @@ impl ClassKeys {
     pub fn check_destruction(&self, versions: &BTreeSet<KeyVersion>) -> Result<(), String> {
         let active = self.active();
         // An earlier version must not become the current one again.
-        let kept = self
-            .versions
-            .iter()
-            .filter(|(version, record)| !record.is_pending && !versions.contains(*version));
+        let confirmed = self.versions.iter().filter(|(_, record)| !record.is_pending);
+        let kept = confirmed.filter(|(version, _)| !versions.contains(*version));
         let current =
             BTreeSet::from_iter(kept.filter_map(|(_, record)| self.newest.get(&record.name).copied()));
         for version in versions.iter().filter(|version| !self.is_destroyed(**version)) {
@@ -174,10 +172,8 @@ impl Keys {
 
     /// Omits a pending one.
     fn versions_of<'a>(&'a self, name: &'a str) -> impl Iterator<Item = KeyVersion> + 'a {
-        let versions = self
-            .key_versions
-            .iter()
-            .filter(move |(_, record)| record.name.as_str() == name && !record.is_pending);
+        let named = self.key_versions.iter().filter(move |(_, record)| record.name.as_str() == name);
+        let versions = named.filter(|(_, record)| !record.is_pending);
         versions.map(|(version, _)| *version)
     }
 

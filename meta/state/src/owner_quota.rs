@@ -78,10 +78,8 @@ impl OwnerQuotas {
 impl State {
     /// How many owners exceed a soft limit or have reached a hard one.
     pub fn owners_over_limit(&self) -> usize {
-        self.owner_quotas
-            .caps()
-            .filter(|(owner, cap)| cap.is_over_limit(self.namespace.owner_use(*owner)))
-            .count()
+        let caps = self.owner_quotas.caps();
+        caps.filter(|(owner, cap)| cap.is_over_limit(self.namespace.owner_use(*owner))).count()
     }
 
     pub(crate) fn apply_owners(&mut self, command: &OwnerCommand) -> Result<(), Refusal> {
@@ -169,10 +167,8 @@ impl State {
 /// Gives the groups of a new generation exact caps. The root group comes first.
 pub(crate) fn renew_caps(states: &mut [State]) {
     for (owner, cap) in Vec::from_iter(states[0].owner_quotas.caps()) {
-        let total = states
-            .iter()
-            .map(|state| state.namespace.owner_use(owner))
-            .fold(OwnerUse::default(), OwnerUse::saturating_add);
+        let uses = states.iter().map(|state| state.namespace.owner_use(owner));
+        let total = uses.fold(OwnerUse::default(), OwnerUse::saturating_add);
         for state in states.iter_mut() {
             let elsewhere = total.saturating_sub(state.namespace.owner_use(owner));
             state.set_cap(owner, Some(OwnerCap { elsewhere, ..cap }));

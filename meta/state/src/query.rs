@@ -123,10 +123,8 @@ pub fn intents_met(state: &State, query: &Query) -> BTreeSet<IntentId> {
     );
     let items = items_read(state, query);
     let locks = items.iter().flat_map(|item| state.blockers(item)).filter(|(held, _)| held.may_change());
-    locks
-        .filter(|(held, _)| depends_on_names || held.aspect == Aspect::Whole)
-        .map(|(_, intent)| *intent)
-        .collect()
+    let relevant = locks.filter(|(held, _)| depends_on_names || held.aspect == Aspect::Whole);
+    relevant.map(|(_, intent)| *intent).collect()
 }
 
 /// The items that the result of a query may depend on.

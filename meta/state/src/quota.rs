@@ -111,10 +111,8 @@ impl Quotas {
 
     /// The directories with a quota after `after`, in order.
     pub fn directories(&self, after: InodeId) -> impl Iterator<Item = InodeId> + '_ {
-        self.records
-            .iter_from(&after)
-            .map(|(directory, _)| *directory)
-            .filter(move |directory| *directory != after)
+        let directories = self.records.iter_from(&after).map(|(directory, _)| *directory);
+        directories.filter(move |directory| *directory != after)
     }
 
     /// Replaces or removes a quota. As on Linux, this restarts a grace period.

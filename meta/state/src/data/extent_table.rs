@@ -200,11 +200,9 @@ impl Editable for SlotExtents {
 
     fn encode_unshared(self, other: Self) -> impl Iterator<Item = (ExtentKey, Vec<u8>)> + Send + Sync {
         let packs = self.packs.unshared(other.packs.clone());
-        packs
-            .filter(move |(bound, pack)| other.packs.get(bound).is_none_or(|other| !Arc::ptr_eq(pack, other)))
-            .flat_map(|(_, pack)| pack.rows())
-            .map(decode)
-            .map(|(key, extent)| edits::encode(key, &extent))
+        let changed = packs
+            .filter(move |(bound, pack)| other.packs.get(bound).is_none_or(|old| !Arc::ptr_eq(pack, old)));
+        changed.flat_map(|(_, pack)| pack.rows()).map(decode).map(|(key, extent)| edits::encode(key, &extent))
     }
 
     fn apply(&mut self, edit: &RecordEdit) -> Result<(), &'static str> {

@@ -73,10 +73,8 @@ impl State {
             mark_of(place).filter(|mark| *mark != SliceMark::Alone)
         } else {
             let extents = places.iter().flat_map(|place| self.data.extents_of_inline(place.inline));
-            let files: BTreeSet<InodeId> = extents
-                .map(|key| self.undo.original_of(key.inode))
-                .filter(|inode| !is_held_file(*inode))
-                .collect();
+            let originals = extents.map(|key| self.undo.original_of(key.inode));
+            let files: BTreeSet<InodeId> = originals.filter(|inode| !is_held_file(*inode)).collect();
             // Bytes that only a volume holds may return to any of its files.
             let is_only_held =
                 |place: &InlinePlace| self.file_of_inline(place.inline).is_some_and(is_held_file);

@@ -64,10 +64,8 @@ impl Field for PartServers {
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
-        (0..reader.u8("parts of a slice")?)
-            .map(|_| ServerId::read(reader))
-            .collect::<Result<_, _>>()
-            .map(Self)
+        let count = reader.u8("parts of a slice")?;
+        (0..count).map(|_| ServerId::read(reader)).collect::<Result<_, _>>().map(Self)
     }
 }
 

@@ -70,9 +70,7 @@ impl SourceRange {
         for slice in self.stored.keys().filter(|slice| slice.slot() != borrower) {
             lenders.entry(slice.slot()).or_default().insert(*slice);
         }
-        lenders
-            .into_iter()
-            .filter_map(|(lender, slices)| Item::of_slot(lender, Aspect::Loans { borrower, slices }))
-            .collect()
+        let item = |(lender, slices)| Item::of_slot(lender, Aspect::Loans { borrower, slices });
+        lenders.into_iter().filter_map(item).collect()
     }
 }

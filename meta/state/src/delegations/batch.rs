@@ -166,11 +166,9 @@ impl Run<'_> {
         }
         let class = data::check_file(self.state, inode)?.class;
         let length = append.bytes.len() as u32;
-        let slice = self
-            .state
-            .data
-            .next_slices(&self.state.backups, &self.state.layout, self.ctx.region, inode.slot(), 1)
-            .ok_or(Refusal::NoSpace)?;
+        let State { data, backups, layout, .. } = &*self.state;
+        let slice =
+            data.next_slices(backups, layout, self.ctx.region, inode.slot(), 1).ok_or(Refusal::NoSpace)?;
         let mut info = SliceInfo::inline(slice, class, append.bytes.clone());
         info.format.key = append.key.map(|(version, _)| version);
         info.key = append.key.map(|(_, wrapped)| SliceSecret::Wrapped(wrapped));
@@ -223,13 +221,8 @@ impl Run<'_> {
             if directory.volume() == batch.slot.volume()
                 && self.state.delegable(ctx.session, directory, batch.is_forced, &mut entries_left).is_some()
             {
-                self.state.delegations.delegate(
-                    &self.state.config,
-                    &self.state.scalars,
-                    &ctx,
-                    directory,
-                    terms,
-                );
+                let State { delegations, config, scalars, .. } = &mut *self.state;
+                delegations.delegate(config, scalars, &ctx, directory, terms);
             }
         }
         for directory in self.answered_directories() {

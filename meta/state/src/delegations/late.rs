@@ -118,10 +118,8 @@ impl Delegations {
 impl State {
     /// Call this while the session and its delegations exist.
     pub(super) fn remember_tenure(&mut self, session: SessionId) {
-        let held = self
-            .delegations
-            .of_session(session)
-            .filter_map(|directory| self.delegations.records.get(&directory));
+        let directories = self.delegations.of_session(session);
+        let held = directories.filter_map(|directory| self.delegations.records.get(&directory));
         let mut ids = Vec::from_iter(held.flat_map(|delegation| delegation.ids.iter().copied()));
         let spares =
             self.delegations.of_session(session).filter(|directory| self.delegations.is_spare(*directory));

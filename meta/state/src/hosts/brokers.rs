@@ -28,10 +28,8 @@ pub(super) fn may_be_given(roles: Roles) -> bool {
 /// Reads the names of roles that a broker may give.
 pub fn parse_roles<'a>(names: impl Iterator<Item = &'a str>) -> Result<Roles, Malformed> {
     let parse = |name: &str| name.parse().ok().filter(|role| Roles::BROKERED.contains(*role));
-    let mut roles: Vec<Role> = names
-        .map(parse)
-        .collect::<Option<_>>()
-        .ok_or_else(|| Malformed::new("may", format!("use {}", Roles::BROKERED)))?;
+    let unknown = || Malformed::new("may", format!("use {}", Roles::BROKERED));
+    let mut roles: Vec<Role> = names.map(parse).collect::<Option<_>>().ok_or_else(unknown)?;
     roles.sort_unstable();
     roles.dedup();
     Ok(Roles::of(&roles))

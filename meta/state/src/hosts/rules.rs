@@ -327,15 +327,8 @@ pub fn add_host(
     while is_used(state, number) || is_used(state, number + FIRST_DISK_OFFSET) {
         number += 1;
     }
-    let number = plant!(
-        "host-number-reused",
-        number,
-        state
-            .hosts
-            .all()
-            .find(|(_, host)| host.stage == Stage::Removed)
-            .map_or(number, |(removed, _)| removed.0)
-    );
+    let removed = || state.hosts.all().find(|(_, host)| host.stage == Stage::Removed);
+    let number = plant!("host-number-reused", number, removed().map_or(number, |(removed, _)| removed.0));
     state.hosts.next_number.insert((), NextNumber { host: number + 1, ..next });
     let NewHost { name, rack, address, .. } = host.clone();
     let (disks, stage, successor) = (Vec::new(), Stage::Member, None);
@@ -386,11 +379,8 @@ fn leave(state: &mut State, host: ServerId) -> Result<(), HostRefusal> {
 }
 
 fn remove(state: &mut State, host: ServerId) -> Result<(), HostRefusal> {
-    let record = state
-        .hosts
-        .get(host)
-        .filter(|record| record.stage != Stage::Member)
-        .ok_or(HostRefusal::UnknownHost)?;
+    let record = state.hosts.get(host).filter(|record| record.stage != Stage::Member);
+    let record = record.ok_or(HostRefusal::UnknownHost)?;
     // One may have registered since the leader looked.
     if record.chunk_servers().any(|server| state.disks.get(server).is_some()) {
         return Err(HostRefusal::HasChunkServers);

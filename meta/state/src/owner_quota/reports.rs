@@ -72,15 +72,10 @@ impl CapReporter {
             self.slots.clone_from(&slots);
             report.slots = Some(slots);
         }
-        let removed = self
-            .rows
-            .keys()
-            .filter(|owner| state.owner_quotas.cap(**owner).is_none())
-            .map(|owner| (*owner, None));
-        let current = state
-            .owner_quotas
-            .caps()
-            .map(|(owner, cap)| (owner, Some(CapRow { cap, own: state.namespace.owner_use(owner) })));
+        let uncapped = self.rows.keys().filter(|owner| state.owner_quotas.cap(**owner).is_none());
+        let removed = uncapped.map(|owner| (*owner, None));
+        let row = |owner, cap| CapRow { cap, own: state.namespace.owner_use(owner) };
+        let current = state.owner_quotas.caps().map(|(owner, cap)| (owner, Some(row(owner, cap))));
         let changed = current.filter(|(owner, row)| self.rows.get(owner) != row.as_ref());
         report.rows = removed.chain(changed).take(rows_max + 1).collect();
         report.has_more = report.rows.len() > rows_max;

@@ -110,10 +110,8 @@ impl Delivery {
     /// Does it claim for a directory that none of these claims names?
     pub fn has_claims_besides(&self, claims: &[Claim]) -> bool {
         let directories = BTreeSet::from_iter(claims.iter().map(Claim::directory));
-        self.batches
-            .values()
-            .flat_map(|batch| &batch.claims)
-            .any(|own| !directories.contains(&own.directory()))
+        let mut claims = self.batches.values().flat_map(|batch| &batch.claims);
+        claims.any(|own| !directories.contains(&own.directory()))
     }
 }
 

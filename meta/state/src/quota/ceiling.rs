@@ -132,10 +132,8 @@ impl State {
         let nearest = quotas.gains_of_growth(hierarchy, inode, 0);
         let places = quotas.with_outer_places(hierarchy, &nearest);
         quotas.cache_use(hierarchy, places.iter().map(|(place, _)| *place));
-        places
-            .into_iter()
-            .map(|(place, _)| (place, quotas.quotas_at(hierarchy, place, self.time())))
-            .collect()
+        let time = self.time();
+        places.into_iter().map(|(place, _)| (place, quotas.quotas_at(hierarchy, place, time))).collect()
     }
 
     pub(super) fn known_ceiling(&self, inode: InodeId) -> Ceiling {

@@ -236,9 +236,7 @@ impl State {
         let mut known = BTreeMap::new();
         let reserved =
             self.delegations.records().iter().filter(|(_, held)| held.credit.reservation.is_some());
-        reserved
-            .map(|(at, _)| *at)
-            .filter(|at| self.quotas.may_be_below(hierarchy!(self), *at, tops, &mut known))
-            .collect()
+        let directories = reserved.map(|(at, _)| *at);
+        directories.filter(|at| self.quotas.may_be_below(hierarchy!(self), *at, tops, &mut known)).collect()
     }
 }

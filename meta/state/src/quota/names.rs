@@ -43,10 +43,8 @@ impl Quotas {
     /// The directories with names of a file, and the number of names. One directory may appear twice.
     pub fn names_of(&self, namespace: &Namespace, file: InodeId) -> impl Iterator<Item = (InodeId, u32)> {
         let first = namespace.inodes().get(&file).and_then(Inode::named_in);
-        first
-            .map(|directory| (directory, 1))
-            .into_iter()
-            .chain(self.further_names_from(file, InodeId::default()))
+        let further = self.further_names_from(file, InodeId::default());
+        first.map(|directory| (directory, 1)).into_iter().chain(further)
     }
 
     pub(super) fn further_names_from(
@@ -148,11 +146,8 @@ impl State {
         } else if is_added {
             self.namespace.change_inode(&inode, |record| record.set_named_in(Some(directory)));
         } else if !self.quotas.take_further_name(inode, directory) {
-            let next = self
-                .quotas
-                .further_names_from(inode, InodeId::default())
-                .next()
-                .map(|(directory, _)| directory);
+            let further = self.quotas.further_names_from(inode, InodeId::default()).next();
+            let next = further.map(|(directory, _)| directory);
             next.into_iter().for_each(|directory| _ = self.quotas.take_further_name(inode, directory));
             self.namespace.change_inode(&inode, |record| record.set_named_in(next));
         }

@@ -75,10 +75,9 @@ impl State {
 
     /// The orphans that count and the removed directories that keep a total, each with its last directory.
     pub fn last_directories(&self) -> impl Iterator<Item = (InodeId, InodeId)> + '_ {
-        let files = self
-            .namespace
-            .orphans_from(None)
-            .filter_map(|file| Some((file, self.namespace.inodes().get(&file)?.orphaned_in()?)));
+        let orphans = self.namespace.orphans_from(None);
+        let files =
+            orphans.filter_map(|file| Some((file, self.namespace.inodes().get(&file)?.orphaned_in()?)));
         files.chain(
             self.quotas.removed_directories.iter().map(|(directory, removed)| (*directory, removed.parent)),
         )

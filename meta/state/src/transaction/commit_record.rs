@@ -188,10 +188,9 @@ impl State {
                 self.trash.trash_inode(&self.data, &self.namespace, (inode, directory), quota, expiry, time);
             }
             Edit::CountOrphan { inode, directory } => {
-                return self
-                    .namespace
-                    .change_inode(&inode, |record| record.set_named_in(Some(directory)))
-                    .is_some();
+                let changed =
+                    self.namespace.change_inode(&inode, |record| record.set_named_in(Some(directory)));
+                return changed.is_some();
             }
             Edit::KeepTotal(directory) => self.keep_total(directory),
             Edit::DeleteDirectory(inode) => self.remove_inode(inode),

@@ -78,11 +78,8 @@ pub fn items_to_lock(state: &State, prepare: &Prepare) -> Result<Vec<Item>, Unpr
     }
     let items = items_wanted(state, prepare);
     let is_other = |id: &IntentId| {
-        state
-            .transactions
-            .intents
-            .get(id)
-            .is_some_and(|intent| intent.call.transaction != prepare.call.transaction)
+        let intent = state.transactions.intents.get(id);
+        intent.is_some_and(|intent| intent.call.transaction != prepare.call.transaction)
     };
     let blockers = items.iter().flat_map(|item| state.blockers(item)).map(|(_, intent)| *intent);
     let blockers: BTreeSet<IntentId> = blockers.filter(is_other).collect();

@@ -58,10 +58,8 @@ impl State {
             Some(garbage) => garbage.servers.iter().collect(),
             None => vec![None; class.parts().into()],
         };
-        let next = self
-            .data
-            .next_slice_counter(&self.backups, &self.layout, slice.slot())
-            .max(slice.max(stored_id).counter() + 1);
+        let counter = self.data.next_slice_counter(&self.backups, &self.layout, slice.slot());
+        let next = counter.max(slice.max(stored_id).counter() + 1);
         self.data.slice_counters.insert(slice.slot().get(), SliceCounter(next));
         let stored = SliceInfo::stored(stored_id, class, length, parts);
         let key = key.map(SliceSecret::Wrapped);
