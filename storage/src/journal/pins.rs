@@ -54,21 +54,15 @@ impl Pins {
     /// Has `stream` an unreleased record in this segment or in an earlier one?
     pub(super) fn is_pinned_up_to(&self, stream: StreamId, sequence: u64) -> bool {
         let released = self.released.get(&stream).copied().unwrap_or_default();
-        self.segments
-            .range(..=sequence)
-            .filter_map(|(_, spans)| spans.get(&stream))
-            .any(|span| span.last >= released)
+        let mut spans = self.segments.range(..=sequence).filter_map(|(_, spans)| spans.get(&stream));
+        spans.any(|span| span.last >= released)
     }
 
     /// Bytes from the oldest unreleased record of `stream` to `end`, the end of the log.
     pub(super) fn pinned_bytes(&self, stream: StreamId, end: Position) -> u64 {
         let released = self.released.get(&stream).copied().unwrap_or_default();
-        let oldest = self
-            .segments
-            .values()
-            .filter_map(|spans| spans.get(&stream))
-            .find(|span| span.last >= released)
-            .map(|span| span.first.max(released));
+        let mut spans = self.segments.values().filter_map(|spans| spans.get(&stream));
+        let oldest = spans.find(|span| span.last >= released).map(|span| span.first.max(released));
         oldest.map_or(0, |oldest| end.0.saturating_sub(oldest.0))
     }
 }

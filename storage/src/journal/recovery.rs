@@ -140,24 +140,16 @@ pub(super) struct Analysis {
 pub(super) fn analyze(found: SegmentScans) -> Analysis {
     let states = || found.values().flatten().flat_map(|scan| &scan.batches);
     let first = states().filter_map(|batch| Some(batch.state.as_ref()?.first)).max().unwrap_or(1);
-    let proven = states()
-        .map(|batch| batch.proven)
-        .chain(found.values().flatten().map(|scan| scan.header.proven))
-        .max()
-        .unwrap_or_default();
+    let in_headers = found.values().flatten().map(|scan| scan.header.proven);
+    let proven = states().map(|batch| batch.proven).chain(in_headers).max().unwrap_or_default();
     let mut walk = SegmentWalk::new(first, found);
     walk.run();
     let active = walk.active;
     let end = walk.classify_end(proven);
-    let pristine: Vec<u64> = walk
-        .found
-        .iter()
-        .rev()
-        .take_while(|(sequence, scan)| {
-            active.is_none_or(|active| **sequence > active) && scan.as_ref().is_some_and(|scan| scan.pristine)
-        })
-        .map(|(sequence, _)| *sequence)
-        .collect();
+    let later =
+        walk.found.iter().rev().take_while(|(sequence, _)| active.is_none_or(|last| **sequence > last));
+    let pristine = later.take_while(|(_, scan)| scan.as_ref().is_some_and(|scan| scan.pristine));
+    let pristine: Vec<u64> = pristine.map(|(sequence, _)| *sequence).collect();
     Analysis {
         records: walk.records,
         pins: walk.pins,

@@ -62,11 +62,8 @@ pub(super) fn add(data: &[u8], epoch: u64, position: Position, proven: Position,
         let start = stamped.len();
         stamped.extend_from_slice(part);
         stamped.resize(start + DATA_BYTES, 0);
-        stamped.extend_from_slice(&encode(
-            epoch,
-            Position(position.0 + start as u64),
-            [index, blocks, unproven],
-        ));
+        let block_position = Position(position.0 + start as u64);
+        stamped.extend_from_slice(&encode(epoch, block_position, [index, blocks, unproven]));
     }
     stamped
 }

@@ -54,12 +54,8 @@ impl IndexEntry {
     }
 
     pub(super) fn of_put(sequence: u32, put: &Put) -> Self {
-        Self::new(
-            put.incarnation,
-            put.content,
-            put.length,
-            Location::Segment { sequence, offset: put.offset },
-        )
+        let location = Location::Segment { sequence, offset: put.offset };
+        Self::new(put.incarnation, put.content, put.length, location)
     }
 
     pub(super) fn info(self, part: PartId) -> PartInfo {
