@@ -55,10 +55,6 @@ fn part_name(number: u16) -> Name {
     Name::new(part_text(number)).expect("digits are a name")
 }
 
-fn is_part_name(name: &Name) -> bool {
-    name.as_bytes().len() == part_text(1).len() && name.as_bytes().iter().all(u8::is_ascii_digit)
-}
-
 impl Request {
     pub(crate) async fn create_upload(
         &self,
@@ -306,7 +302,8 @@ impl Request {
     ///
     /// A user who may write to another's directory can make it look like an upload. So other names stay.
     async fn remove_part(&self, directory: &Attr, entry: DirEntry) -> Result<(), Error> {
-        let is_part = is_part_name(&entry.name);
+        let text = entry.name.as_bytes();
+        let is_part = text.len() == part_text(1).len() && text.iter().all(u8::is_ascii_digit);
         if !is_part && UniqueId::of_temporary(&entry.name).is_none() {
             return Ok(());
         }

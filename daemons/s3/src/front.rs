@@ -165,7 +165,7 @@ struct Admission {
 #[async_trait::async_trait]
 impl S3Auth for Admission {
     async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
-        Ok(self.keys.find(access_key).await?.secret().into())
+        Ok(self.keys.find(access_key).await?.export.secret_key().into())
     }
 }
 

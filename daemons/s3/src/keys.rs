@@ -52,7 +52,7 @@ struct List {
 }
 
 pub(crate) struct Key {
-    export: BrokeredExport,
+    pub(crate) export: BrokeredExport,
     pub(crate) memory: Arc<Share>,
     pub(crate) connections: Arc<Share>,
     warned: mooseng_core::sync::Mutex<Option<Instant>>,
@@ -227,10 +227,6 @@ fn config(broker: Broker) -> Config {
 }
 
 impl Key {
-    pub(crate) fn secret(&self) -> String {
-        self.export.secret_key()
-    }
-
     fn close_if_idle(&self) {
         let is_idle =
             |(lease, used): &mut (Lease, Instant)| Arc::strong_count(lease) == 1 && used.elapsed() > IDLE_MAX;

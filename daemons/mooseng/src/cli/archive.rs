@@ -14,7 +14,30 @@ use serde::Serialize;
 use std::path::Path;
 
 pub(super) fn verify(directory: &Path, is_json: bool) -> Result<(), CliError> {
-    print_verdict(&read(directory, verify::run)?, is_json)
+    let Verdict { files, entries, points, gaps, problems, warnings, end } = read(directory, verify::run)?;
+    let outcome = match (problems.is_empty(), warnings.is_empty()) {
+        (true, true) => Ok(()),
+        (true, false) => Err(CliError::Reported { exit_code: EXIT_WARNING }),
+        (false, _) => Err(CliError::Reported { exit_code: EXIT_ERROR }),
+    };
+    if is_json {
+        print_json(&Verification { files, entries, points, gaps, end: end.map(utc), problems, warnings })?;
+    } else {
+        print_line(if problems.is_empty() { "INTACT" } else { "DAMAGED" })?;
+        print_line(format_args!(
+            "{}, {} replayed, {} verified, {}",
+            count(files, "file"),
+            count(entries, "change"),
+            count(points, "restore point"),
+            count(gaps, "gap")
+        ))?;
+        if let Some(end) = end {
+            print_line(format_args!("the last change of group 1 is from {}", utc(end)))?;
+        }
+        warnings.iter().try_for_each(|warning| print_line(format_args!("warning: {warning}")))?;
+        problems.iter().try_for_each(|problem| print_line(escaped(problem)))?;
+    }
+    outcome
 }
 
 pub(super) fn list(directory: &Path, is_json: bool) -> Result<(), CliError> {
@@ -51,40 +74,6 @@ fn lines(listing: &Listing) -> Vec<String> {
     let mut lines = table(["TIME", "KIND", "GENERATION", "DETAIL"], rows);
     lines.extend(listing.defects.iter().map(|defect| format!("warning: {}", escaped(defect))));
     lines
-}
-
-fn print_verdict(verdict: &Verdict, is_json: bool) -> Result<(), CliError> {
-    let Verdict { files, entries, points, gaps, problems, warnings, end } = verdict;
-    if is_json {
-        print_json(&Verification {
-            files: *files,
-            entries: *entries,
-            points: *points,
-            gaps: *gaps,
-            end: end.map(utc),
-            problems: problems.clone(),
-            warnings: warnings.clone(),
-        })?;
-    } else {
-        print_line(if problems.is_empty() { "INTACT" } else { "DAMAGED" })?;
-        print_line(format_args!(
-            "{}, {} replayed, {} verified, {}",
-            count(*files, "file"),
-            count(*entries, "change"),
-            count(*points, "restore point"),
-            count(*gaps, "gap")
-        ))?;
-        if let Some(end) = end {
-            print_line(format_args!("the last change of group 1 is from {}", utc(*end)))?;
-        }
-        warnings.iter().try_for_each(|warning| print_line(format_args!("warning: {warning}")))?;
-        problems.iter().try_for_each(|problem| print_line(escaped(problem)))?;
-    }
-    match (problems.is_empty(), warnings.is_empty()) {
-        (true, true) => Ok(()),
-        (true, false) => Err(CliError::Reported { exit_code: EXIT_WARNING }),
-        (false, _) => Err(CliError::Reported { exit_code: EXIT_ERROR }),
-    }
 }
 
 #[derive(Serialize)]

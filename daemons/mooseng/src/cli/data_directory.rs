@@ -3,10 +3,11 @@
 //! A directory without a store may be the mount point of a missing disk. A new store there would take data that vanish
 //! when the disk is mounted. So a server creates none by itself.
 
+use super::actions::flag;
 use super::failure::CliError;
 use super::host::failure_at;
 use super::process::{create_data_dir, run_until_signal};
-use clap::{Arg, ArgAction, ArgMatches};
+use clap::{Arg, ArgMatches};
 use mooseng_machine::{LogEvent, LogLevel, RealEnv};
 use mooseng_meta_state::hosts::DATA_PATH_BYTES_MAX;
 use std::fmt::Display;
@@ -20,9 +21,10 @@ pub(super) const RUNNING: &str = "running";
 
 /// It is no setting, so that it cannot stay in a file.
 pub(super) fn create_argument() -> Arg {
-    let help =
-        "Create a store if the data directory has none; only for the first start of a server without a host";
-    Arg::new(CREATE).long(CREATE).action(ArgAction::SetTrue).help(help)
+    flag(
+        CREATE,
+        "Create a store if the data directory has none; only for the first start of a server without a host",
+    )
 }
 
 pub(super) fn has_store(data: &Path) -> Result<bool, CliError> {

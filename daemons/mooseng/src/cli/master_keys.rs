@@ -36,7 +36,8 @@ impl MasterKeyFile for KeyFile {
         let path = self.path.clone();
         let save = move || {
             if forget {
-                return keep_only(&path, &key).map_err(|error| error.to_string());
+                let written = write_secret(&path, format!("{}\n", to_hex(&key.0)).as_bytes());
+                return written.map_err(|error| failure_at(&path)(error).to_string());
             }
             add(&path, [&key]).map_err(|error| error.to_string())?;
             stderr::log(format_args!("{}: has a new master key; back it up", path.display()));
@@ -73,10 +74,6 @@ pub(super) fn add<'a>(path: &Path, keys: impl IntoIterator<Item = &'a MasterKey>
         }
     }
     write_secret(path, &[new.as_bytes(), &old].concat()).map_err(failure_at(path))
-}
-
-pub(super) fn keep_only(path: &Path, key: &MasterKey) -> Result<(), CliError> {
-    write_secret(path, format!("{}\n", to_hex(&key.0)).as_bytes()).map_err(failure_at(path))
 }
 
 /// Opens the CA in the state of a backup.

@@ -1,7 +1,7 @@
 //! `mooseng security audit search`: prints the matching lines while a metalogger finds them.
 
+use super::metaloggers;
 use super::rows::{Format, print_csv, visible};
-use super::{Metalogger, metaloggers};
 use crate::cli::failure::CliError;
 use crate::cli::output::{human_duration, print_line};
 use clap::Args;
@@ -12,7 +12,7 @@ use mooseng_core::calendar::{parse_utc, utc};
 use mooseng_core::time::WallTime;
 use mooseng_machine::{RealEnv, stderr};
 use mooseng_meta_logger::feed::event::Event;
-use mooseng_net::proto::audit::{SearchAuditReply, SearchAuditRequest};
+use mooseng_net::proto::audit::SearchAuditRequest;
 use std::time::Duration;
 
 /// From this lag on, a search warns that it lacks the newest lines.
@@ -110,7 +110,15 @@ pub(super) async fn each_event(
     let mut candidates = metaloggers(admin, period.metalogger.as_deref()).await?;
     loop {
         let metalogger = &candidates[0];
-        let page = match read_page(admin, metalogger, &request).await {
+        let read = async {
+            let deadline = admin.env.clock().now() + admin.settings.timeout;
+            metalogger
+                .client()?
+                .search_audit(&request, deadline)
+                .await
+                .map_err(|error| metalogger.failed(error))
+        };
+        let page = match read.await {
             Err(_) if request.after.is_empty() && candidates.len() > 1 => {
                 candidates.remove(0);
                 continue;
@@ -134,15 +142,6 @@ pub(super) async fn each_event(
         }
         request.after = page.next;
     }
-}
-
-async fn read_page(
-    admin: &Admin,
-    metalogger: &Metalogger,
-    request: &SearchAuditRequest,
-) -> Result<SearchAuditReply, CliError> {
-    let deadline = admin.env.clock().now() + admin.settings.timeout;
-    metalogger.client()?.search_audit(request, deadline).await.map_err(|error| metalogger.failed(error))
 }
 
 pub(super) async fn run(

@@ -108,10 +108,6 @@ fn text<'a>(table: &'a Table, section: &str, key: &str) -> Option<&'a str> {
     table.get(section)?.get(key)?.as_str()
 }
 
-fn number(table: &Table, section: &str, key: &str) -> Option<ServerId> {
-    table.get(section)?.get(key)?.as_integer()?.try_into().ok().map(ServerId)
-}
-
 fn parse<T>(path: &Path, read: impl FnOnce(&Table) -> Option<T>) -> Result<T, CliError> {
     let table = fs::read_to_string(path).map_err(failure_at(path))?.parse().ok();
     table.as_ref().and_then(read).ok_or_else(|| {
@@ -278,7 +274,7 @@ impl HostFiles {
             let members = table.get("client")?.get("metadata")?.as_array().filter(|all| !all.is_empty())?;
             Some(HostConfig {
                 cluster: ClusterId(text(table, "host", "cluster")?.parse().ok()?),
-                number: number(table, "host", "number")?,
+                number: ServerId(table.get("host")?.get("number")?.as_integer()?.try_into().ok()?),
                 name: text(table, "host", "name")?.to_owned(),
                 rack: text(table, "host", "rack")?.to_owned(),
                 address: text(table, "host", "address")?.to_owned(),

@@ -126,7 +126,8 @@ impl Supervisor {
             Either::Left(((), _)) => Ok(()),
             Either::Right((why, _)) => Err(why),
         };
-        self.stop().await;
+        self.stop_matching(|spec| spec.stop_first).await;
+        self.stop_matching(|_| true).await;
         result
     }
 
@@ -260,11 +261,6 @@ impl Supervisor {
             if running.spec.optional { exits.saturating_sub(1).min(PAUSE_DOUBLINGS_MAX) } else { 0 };
         running.start_at = Some(Instant::now() + pause * (1 << doublings));
         Ok(())
-    }
-
-    async fn stop(&mut self) {
-        self.stop_matching(|spec| spec.stop_first).await;
-        self.stop_matching(|_| true).await;
     }
 
     /// Sends SIGTERM to the selected processes, then SIGKILL after `stop_timeout`.

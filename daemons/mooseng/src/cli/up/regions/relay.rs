@@ -53,13 +53,9 @@ impl Direction {
         Duration::from_millis(self.state.borrow().round_trip_ms) / 2
     }
 
-    fn is_cut(&self) -> bool {
-        self.state.borrow().cut
-    }
-
     async fn wait_until_open(&self) -> io::Result<()> {
         let mut changes = self.state.subscribe();
-        while self.is_cut() {
+        while self.state.borrow().cut {
             timeout(SILENCE_MAX, changes.changed()).await?.map_err(io::Error::other)?;
         }
         Ok(())
