@@ -222,7 +222,7 @@ impl Planner {
         if let Some(source) = rewritten {
             self.rewrites.ended.push((source, slices));
         } else if extents.is_empty() {
-            self.inline.ended(class, slices);
+            self.inline.ended.push((class, slices));
         }
     }
 

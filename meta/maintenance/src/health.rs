@@ -92,10 +92,6 @@ impl HealthView {
         self.servers.get(&server) == Some(&ServerLiveness::Alive)
     }
 
-    fn is_suspect(&self, server: ServerId) -> bool {
-        !self.is_alive(server) || self.drains.drains.contains_key(&server)
-    }
-
     /// The servers of the parts that are not known to be damaged.
     fn intact(&self, info: &SliceInfo) -> impl Iterator<Item = ServerId> {
         (0..).zip(&info.parts).filter_map(|(index, server)| {
@@ -280,7 +276,8 @@ impl HealthCounter {
         }
         let (pass, from) = self.current.take().unzip();
         let mut pass = pass.unwrap_or(HealthPass { begun: view.now, ..HealthPass::default() });
-        let suspects = suspects(state, &view.registry, from, |server| view.is_suspect(server));
+        let is_suspect = |server| !view.is_alive(server) || view.drains.drains.contains_key(&server);
+        let suspects = suspects(state, &view.registry, from, is_suspect);
         let batch = Batch::new(state, suspects, slices_max);
         batch.slices.iter().for_each(|info| pass.add(view, info, state.data.is_held(info.slice)));
         match batch.next {

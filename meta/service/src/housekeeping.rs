@@ -138,7 +138,7 @@ impl FileStateMachine {
         let mut lists =
             vec![AwaitedList { group: GroupId::ROOT, round, sessions: self.opens.unattached().collect() }];
         let mut reports = self.known_groups.reports.lock();
-        for group in reports.take_fresh() {
+        for group in std::mem::take(&mut reports.fresh) {
             let round = round.wrapping_add(reports.survey(group).map_or(0, |survey| survey.term));
             let sessions = reports.awaited(group).into_iter().map(SessionId).collect();
             lists.push(AwaitedList { group, round, sessions });

@@ -297,7 +297,7 @@ impl StateMachine for FileStateMachine {
     }
 
     fn queued(&self) -> usize {
-        self.unlogged() + self.leasing.parked() + self.transactions.changes().len()
+        self.unlogged() + self.leasing.parked.len() + self.transactions.changes().len()
     }
 
     fn exempt(&self) -> usize {

@@ -79,10 +79,6 @@ impl<R: StateRecord> StateTable<R> {
     pub fn sum(&self) -> u128 {
         self.summary.hash
     }
-
-    fn summary_from_scratch(&self) -> Summary {
-        self.tree.iter().map(|(key, record)| Summary::of(key, record)).sum()
-    }
 }
 
 impl<R: StateRecord> Partition for StateTable<R> {
@@ -92,7 +88,8 @@ impl<R: StateRecord> Partition for StateTable<R> {
 
     fn check(&self) -> Result<(), String> {
         self.tree.check()?;
-        if self.summary != self.summary_from_scratch() {
+        let from_scratch: Summary = self.tree.iter().map(|(key, record)| Summary::of(key, record)).sum();
+        if self.summary != from_scratch {
             return Err(format!("table {}: the incremental hash does not match the records", R::TABLE));
         }
         Ok(())

@@ -32,7 +32,7 @@ pub(super) struct InlinePlanner {
     samples: VecDeque<(Instant, u64)>,
     after: Option<SliceId>,
     /// Finished jobs, successful or not.
-    ended: Vec<(FileClass, BTreeSet<SliceId>)>,
+    pub(super) ended: Vec<(FileClass, BTreeSet<SliceId>)>,
     /// Storage classes whose last job failed, and when their backoff ends.
     failed: BTreeMap<FileClass, Instant>,
 }
@@ -67,10 +67,6 @@ impl Target {
 }
 
 impl InlinePlanner {
-    pub(super) fn ended(&mut self, class: FileClass, slices: BTreeSet<SliceId>) {
-        self.ended.push((class, slices));
-    }
-
     /// Backs off after failed jobs: those whose slices are still inline. If disks are full or the class needs
     /// more chunk servers, the next job would fail too, which can take a worker half a minute.
     pub(super) fn check_results(&mut self, state: &State, now: Instant) {

@@ -53,7 +53,7 @@ pub(super) struct Snapshots<S> {
     /// When each outstanding offer was made.
     offered: BTreeMap<ReplicaId, Instant>,
     /// Snapshot index and time of the last piece sent to a peer.
-    served: Option<(u64, Instant)>,
+    pub(super) served: Option<(u64, Instant)>,
 }
 
 impl<S> Snapshots<S> {
@@ -96,10 +96,6 @@ impl<S> Snapshots<S> {
     /// Is a snapshot being written to disk?
     pub(super) fn is_writing(&self) -> bool {
         self.taking || self.fetching.is_some()
-    }
-
-    pub(super) fn serving(&mut self, index: u64, now: Instant) {
-        self.served = Some((index, now));
     }
 
     pub(super) fn mark_damaged(&mut self, index: u64) {

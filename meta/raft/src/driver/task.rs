@@ -241,7 +241,7 @@ fn input<M: StateMachine>(machine: &mut M, input: Input<M::State, M::Request>) {
         Input::Copy(reply) => drop(reply.send(Ok(Box::new((view(machine), machine.group().state.clone()))))),
         Input::ReadLog { after, bytes_max, reply } => drop(reply.send(Ok(group.read_log(after, bytes_max)))),
         Input::Announced { server, address } => group.on_announcement(server, address),
-        Input::Serving { index } => group.snapshots.serving(index, now),
+        Input::Serving { index } => group.snapshots.served = Some((index, now)),
         Input::SnapshotDamaged { index } => group.snapshots.mark_damaged(index),
         Input::Answered { peer, answer } => group.answered(peer, answer),
         Input::SnapshotTaken(result) => group.snapshot_taken(result),

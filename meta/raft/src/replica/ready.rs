@@ -29,7 +29,9 @@ impl Replica {
         let mut ready = self.node.ready();
         let number = ready.number();
         let reads = ready.take_read_states();
-        output.reads = reads.iter().filter_map(|read| ticket(&read.request_ctx, read.index)).collect();
+        let ticket = |context: &[u8]| context.try_into().ok().map(u64::from_le_bytes);
+        output.reads =
+            reads.iter().filter_map(|read| Some((ticket(&read.request_ctx)?, read.index))).collect();
         let hard_state = self.node.raft.hard_state();
         if !ready.snapshot().is_empty() {
             let metadata = ready.snapshot().get_metadata();
@@ -216,8 +218,4 @@ pub(super) fn dry_run(tracker: &mut ProgressTracker, change: &ConfChangeV2) -> O
     let state = config.to_conf_state();
     tracker.apply_conf(config, changes, 1);
     Some(state)
-}
-
-fn ticket(context: &[u8], index: u64) -> Option<(u64, u64)> {
-    Some((u64::from_le_bytes(context.try_into().ok()?), index))
 }

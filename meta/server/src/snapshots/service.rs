@@ -279,14 +279,13 @@ question!(133 => CountBytes { numbers: BTreeSet<SnapshotNumber> } -> BTreeMap<Sn
 impl Step for CountBytes {
     async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
         let Leader { leaders, state, .. } = leader;
-        Ok(leaders.env.compute(STATE_COST_BYTES, move || bytes_by_snapshot(&state, &self.numbers)).await)
+        let bytes_by_snapshot = move || {
+            let needed = state.undo.totals().filter_map(|(_, verdict, total)| match verdict {
+                Verdict::NeededBy(number) if self.numbers.contains(&number) => Some((number, total.bytes)),
+                _ => None,
+            });
+            needed.collect()
+        };
+        Ok(leaders.env.compute(STATE_COST_BYTES, bytes_by_snapshot).await)
     }
-}
-
-fn bytes_by_snapshot(state: &State, numbers: &BTreeSet<SnapshotNumber>) -> BTreeMap<SnapshotNumber, u64> {
-    let needed = state.undo.totals().filter_map(|(_, verdict, total)| match verdict {
-        Verdict::NeededBy(number) if numbers.contains(&number) => Some((number, total.bytes)),
-        _ => None,
-    });
-    needed.collect()
 }

@@ -81,8 +81,7 @@ impl BackPressure {
                 let overwritten = written.saturating_sub(after.live().saturating_sub(before.live()));
                 self.overwritten.add(user, overwritten, now);
                 // A user with a quarter of the largest use is as responsible as that one.
-                let weight =
-                    self.overwritten.of(user) as f64 / (self.overwritten.largest() / 4).max(1) as f64;
+                let weight = self.overwritten.of(user) as f64 / (self.overwritten.largest / 4).max(1) as f64;
                 self.pause_for((overwritten as f64 * weight.min(1.0)) as u64, after, chunk_servers, now)
             }
             _ => Duration::ZERO,

@@ -12,7 +12,7 @@ pub(crate) struct RecentUse {
     half_life: Duration,
     halved_at: Instant,
     bytes: BTreeMap<User, u64>,
-    largest: u64,
+    pub(super) largest: u64,
 }
 
 impl RecentUse {
@@ -40,9 +40,5 @@ impl RecentUse {
 
     pub(crate) fn of(&self, user: User) -> u64 {
         self.bytes.get(&user).copied().unwrap_or(0)
-    }
-
-    pub(crate) fn largest(&self) -> u64 {
-        self.largest
     }
 }

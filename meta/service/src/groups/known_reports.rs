@@ -12,8 +12,8 @@ pub struct KnownReports {
     weights: BTreeMap<GroupId, GroupWeight>,
     /// The sessions that have yet to report their open files. Each list is sorted, and none is empty.
     awaited: BTreeMap<GroupId, Vec<u64>>,
-    /// The groups that have reported since [`Self::take_fresh`].
-    fresh: BTreeSet<GroupId>,
+    /// The groups that have reported since housekeeping last took this set.
+    pub(crate) fresh: BTreeSet<GroupId>,
 }
 
 impl KnownReports {
@@ -39,10 +39,6 @@ impl KnownReports {
 
     pub fn weight(&self, group: GroupId) -> Option<GroupWeight> {
         self.weights.get(&group).copied()
-    }
-
-    pub(crate) fn take_fresh(&mut self) -> BTreeSet<GroupId> {
-        std::mem::take(&mut self.fresh)
     }
 
     pub fn survey(&self, group: GroupId) -> Option<&GroupSurvey> {

@@ -102,7 +102,7 @@ impl ChangeInfo {
 pub(crate) struct Leasing {
     pub(crate) table: LeaseTable,
     /// Blocked changes, in arrival order.
-    parked: VecDeque<Proposal>,
+    pub(crate) parked: VecDeque<Proposal>,
     /// Some parked changes arrived before this leader had applied all entries of earlier terms.
     early: bool,
     waiting: BTreeMap<SessionId, PendingPoll>,
@@ -124,10 +124,6 @@ struct PendingPoll {
 impl Leasing {
     pub(crate) fn new(table: LeaseTable) -> Self {
         Self { table, ..Self::default() }
-    }
-
-    pub(crate) fn parked(&self) -> usize {
-        self.parked.len()
     }
 
     /// The sessions whose changes wait for leases, with the inodes.

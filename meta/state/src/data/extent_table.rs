@@ -189,10 +189,6 @@ impl SlotExtents {
             assert!(before.is_none(), "two packs have the bound {bound:#x}");
         }
     }
-
-    fn sum_from_scratch(&self) -> u128 {
-        self.iter().fold(0, |sum, (key, extent)| sum.wrapping_add(Summary::of(&key, &extent).hash))
-    }
 }
 
 impl Editable for SlotExtents {
@@ -233,7 +229,8 @@ impl Partition for SlotExtents {
             }
             (before, len, bytes) = (Some(*bound), len + rows.len(), bytes + pack.footprint());
         }
-        if (len, bytes, self.sum_from_scratch()) != (self.len, self.pack_bytes, self.sum) {
+        let hashes = self.iter().map(|(key, extent)| Summary::of(&key, &extent).hash);
+        if (len, bytes, hashes.fold(0, u128::wrapping_add)) != (self.len, self.pack_bytes, self.sum) {
             return Err("extents: their count, memory or hash differs from the packs".into());
         }
         Ok(())

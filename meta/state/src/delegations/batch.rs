@@ -113,7 +113,10 @@ impl Run<'_> {
         {
             return Err(Refusal::Invalid);
         }
-        let made = made_by(&change);
+        let made = match change.action {
+            LocalAction::Op { op: Op::Mkdir { .. }, created } => created,
+            _ => None,
+        };
         if made.is_some_and(|directory| !self.state.delegations.is_spare(directory)) {
             return Err(Refusal::Invalid);
         }
@@ -269,10 +272,6 @@ impl Run<'_> {
         self.state.current.batch = Some(self.applied.into());
         answer
     }
-}
-
-fn made_by(change: &LocalChange) -> Option<InodeId> {
-    if let LocalAction::Op { op: Op::Mkdir { .. }, created } = change.action { created } else { None }
 }
 
 fn ranges(ids: impl Iterator<Item = InodeId>) -> Vec<IdRange> {

@@ -142,7 +142,7 @@ impl Undo {
         verdict: Verdict,
         after: Option<UndoKey>,
     ) -> impl Iterator<Item = (UndoKey, SnapshotNumber)> + '_ {
-        let first = after.unwrap_or_else(|| UndoKey::first_in(first_slot(scope)));
+        let first = after.unwrap_or_else(|| UndoKey::first_in(scope.map_or(Slot::default(), VolumeId::slot)));
         let partitions = self.undo_index.partitions_from(first.slot());
         let partitions = partitions.filter_map(|records| Some((records.first()?.0.0, records)));
         partitions.take_while(move |(slot, _)| slot.volume() == scope).flat_map(move |(slot, records)| {
@@ -215,8 +215,4 @@ impl Undo {
         self.undo_totals = UndoTotals::default();
         self.undo_records.clone().iter().for_each(|(key, record)| self.index_record(*key, record));
     }
-}
-
-fn first_slot(scope: Option<VolumeId>) -> Slot {
-    scope.map_or(Slot::default(), VolumeId::slot)
 }
