@@ -349,13 +349,6 @@ impl JournalShared {
         self.stop(&why);
         env.halt(format!("{why}; {consequence}, so this server stops"));
     }
-
-    fn close(&self) {
-        let mut inner = self.inner.lock();
-        inner.closed = true;
-        wake(&mut inner.writer);
-        wake(&mut inner.allocator);
-    }
 }
 
 /// Closes the journal when the last handle is dropped.
@@ -363,6 +356,9 @@ pub(super) struct CloseGuard(pub(super) Arc<JournalShared>);
 
 impl Drop for CloseGuard {
     fn drop(&mut self) {
-        self.0.close();
+        let mut inner = self.0.inner.lock();
+        inner.closed = true;
+        wake(&mut inner.writer);
+        wake(&mut inner.allocator);
     }
 }

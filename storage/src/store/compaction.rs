@@ -77,7 +77,7 @@ struct Compaction<'a> {
 
 impl Drop for Compaction<'_> {
     fn drop(&mut self) {
-        self.store.shared.lock().index.end_move();
+        self.store.shared.lock().index.moving = None;
     }
 }
 

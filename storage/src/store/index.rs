@@ -149,7 +149,7 @@ pub(super) struct Index {
     /// For each moved part, the segments that still hold an old copy.
     old_copies: BTreeMap<PartId, Vec<u32>>,
     /// The segment being compacted.
-    moving: Option<u32>,
+    pub(super) moving: Option<u32>,
     pub(super) bytes: u64,
     pub(super) quarantine: Quarantine,
 }
@@ -274,10 +274,6 @@ impl Index {
         }
         self.adjust_digest(part, entry.digest(part), PartsDigest::default());
         self.parts.insert(part, entry);
-    }
-
-    pub(super) fn insert_put(&mut self, sequence: u32, put: &Put) {
-        self.insert(put.part, IndexEntry::of_put(sequence, put));
     }
 
     pub(super) fn remove(&mut self, part: PartId) -> Option<IndexEntry> {
@@ -416,10 +412,6 @@ impl Index {
     pub(super) fn begin_move(&mut self, sequence: u32) {
         assert!(self.moving.is_none(), "one segment is compacted at a time");
         self.moving = Some(sequence);
-    }
-
-    pub(super) fn end_move(&mut self) {
-        self.moving = None;
     }
 
     /// Pins a segment if parts are left in it after its compaction. Returns whether it did.

@@ -6,7 +6,7 @@
 
 use super::WriteOutcome;
 use super::allocator::StoreAllocatorJob;
-use super::index::{DeletePlan, Location};
+use super::index::{DeletePlan, IndexEntry, Location};
 use super::layout::{BATCH_HEADER_BYTES, RECORD_BYTES, SegmentRecord, StoreBatchEncoder, area_bytes};
 use super::shared::{QueuedOp, StoreSegment, StoreShared, WriteOp};
 use super::{StoreError, allocator};
@@ -244,7 +244,7 @@ impl StoreWriter {
                         let to = Location::Segment { sequence, offset: put.offset };
                         state.index.relocate(put.part, put.incarnation, *from, to);
                     }
-                    None => state.index.insert_put(sequence, put),
+                    None => state.index.insert(put.part, IndexEntry::of_put(sequence, put)),
                 },
                 SegmentRecord::Tombstone(tombstone) => {
                     if let Some(deleted) = state.index.apply_tombstone(sequence, tombstone) {
