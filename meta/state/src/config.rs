@@ -56,32 +56,18 @@ impl Default for StateConfig {
 impl StateConfig {
     /// Validates the limits. The error names the invalid field.
     pub fn check(&self) -> Result<(), String> {
-        let error = |name: &str, range: &str| Err(format!("{name} must be {range}"));
-        if self.name_hash_bits > 60 {
-            return error("name_hash_bits", "0 to 60");
-        }
-        if !(2..=1 << 44).contains(&self.first_counter) {
-            return error("first_counter", "2 to 2^44");
-        }
-        if !(1..=1 << 62).contains(&self.first_replica) {
-            return error("first_replica", "1 to 2^62");
-        }
-        if !(2..=LINKS_MAX).contains(&self.links_max) {
-            return error("links_max", "2 to 65000");
-        }
-        if !(1..=65_536).contains(&self.session_window) {
-            return error("session_window", "1 to 65536");
-        }
-        if self.sessions_max == 0 {
-            return error("sessions_max", "at least 1");
-        }
-        if !(1..=4_096).contains(&self.commit_extents_max) {
-            return error("commit_extents_max", "1 to 4096");
-        }
-        if !(1..=65_536).contains(&self.pending_max) {
-            return error("pending_max", "1 to 65536");
-        }
-        Ok(())
+        let ranges = [
+            ("name_hash_bits", self.name_hash_bits <= 60, "0 to 60"),
+            ("first_counter", (2..=1 << 44).contains(&self.first_counter), "2 to 2^44"),
+            ("first_replica", (1..=1 << 62).contains(&self.first_replica), "1 to 2^62"),
+            ("links_max", (2..=LINKS_MAX).contains(&self.links_max), "2 to 65000"),
+            ("session_window", (1..=65_536).contains(&self.session_window), "1 to 65536"),
+            ("sessions_max", self.sessions_max >= 1, "at least 1"),
+            ("commit_extents_max", (1..=4_096).contains(&self.commit_extents_max), "1 to 4096"),
+            ("pending_max", (1..=65_536).contains(&self.pending_max), "1 to 65536"),
+        ];
+        let violated = ranges.into_iter().find(|(_, is_within, _)| !is_within);
+        violated.map_or(Ok(()), |(name, _, range)| Err(format!("{name} must be {range}")))
     }
 
     pub(crate) fn put<S: Sink>(&self, sink: &mut S) {
