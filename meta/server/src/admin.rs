@@ -4,7 +4,7 @@ use super::chunk_servers::leads;
 use super::health::{RECORDS_MAX, members};
 use crate::chunk_servers::Follow;
 use crate::groups::{Leader, Question, Share, question};
-use crate::{MetaServer, Service};
+use crate::{MetaServer, Result, Service};
 use mooseng_core::class::FileClass;
 use mooseng_core::id::{GroupId, InodeId, ServerId, SessionId};
 use mooseng_core::label::Label;
@@ -27,7 +27,7 @@ use mooseng_net::proto::admin::{
 use mooseng_net::rpc::{Call, Code, Status};
 
 /// Commits a command that is valid in every state.
-async fn commit(server: &MetaServer, command: CommandKind) -> Result<(), Status> {
+async fn commit(server: &MetaServer, command: CommandKind) -> Result<()> {
     match server.group()?.propose(command).await?.0 {
         Reply::Done => Ok(()),
         other => Err(Status::new(Code::Internal, format!("unexpected result {other:?}"))),
@@ -35,7 +35,7 @@ async fn commit(server: &MetaServer, command: CommandKind) -> Result<(), Status>
 }
 
 impl Admin for Service {
-    async fn health(&self, _: Call, request: HealthRequest) -> Result<HealthReply, Status> {
+    async fn health(&self, _: Call, request: HealthRequest) -> Result<HealthReply> {
         let group = self.server.group()?.view_despite_load().await?;
         if leads(&group) && !group.is_disputed {
             match self.server.leader_health(request).await {
@@ -46,45 +46,29 @@ impl Admin for Service {
         Ok(self.server.own_health(members(&group, None)))
     }
 
-    async fn scrub(&self, _: Call, _: ScrubRequest) -> Result<ScrubReply, Status> {
+    async fn scrub(&self, _: Call, _: ScrubRequest) -> Result<ScrubReply> {
         Ok(self.server.scrubber.scrub().await)
     }
 
-    async fn find_files(&self, _: Call, request: FindFilesRequest) -> Result<FindFilesReply, Status> {
+    async fn find_files(&self, _: Call, request: FindFilesRequest) -> Result<FindFilesReply> {
         self.server.health.find_files(request).await
     }
 
-    async fn list_sessions(
-        &self,
-        _: Call,
-        request: ListSessionsRequest,
-    ) -> Result<ListSessionsReply, Status> {
+    async fn list_sessions(&self, _: Call, request: ListSessionsRequest) -> Result<ListSessionsReply> {
         self.server.group()?.confirm_leadership().await?;
         let sessions = self.server.group()?.list_sessions(SessionId(request.after)).await?;
         Ok(self.server.sessions.complete_sessions(sessions).await)
     }
 
-    async fn list_holdings(
-        &self,
-        _: Call,
-        request: ListHoldingsRequest,
-    ) -> Result<ListHoldingsReply, Status> {
+    async fn list_holdings(&self, _: Call, request: ListHoldingsRequest) -> Result<ListHoldingsReply> {
         self.server.list_holdings(convert::required("subject", request.subject)?).await
     }
 
-    async fn find_references(
-        &self,
-        _: Call,
-        request: FindReferencesRequest,
-    ) -> Result<FindReferencesReply, Status> {
+    async fn find_references(&self, _: Call, request: FindReferencesRequest) -> Result<FindReferencesReply> {
         self.server.find_references(request).await
     }
 
-    async fn evict_session(
-        &self,
-        _: Call,
-        request: EvictSessionRequest,
-    ) -> Result<EvictSessionReply, Status> {
+    async fn evict_session(&self, _: Call, request: EvictSessionRequest) -> Result<EvictSessionReply> {
         let session = convert::session("session", request.session)?;
         self.server.group()?.confirm_leadership().await?;
         let exists =
@@ -92,7 +76,7 @@ impl Admin for Service {
         Ok(EvictSessionReply { exists })
     }
 
-    async fn set_setting(&self, _: Call, request: SetSettingRequest) -> Result<SetSettingReply, Status> {
+    async fn set_setting(&self, _: Call, request: SetSettingRequest) -> Result<SetSettingReply> {
         let ClusterSetting { name, value } = convert::required("setting", request.setting)?;
         let setting = Setting::named(&name).map_err(Status::invalid)?;
         value.map_or(Ok(()), |value| setting.check(value)).map_err(Status::invalid)?;
@@ -112,7 +96,7 @@ impl Admin for Service {
         Ok(SetSettingReply {})
     }
 
-    async fn define_class(&self, _: Call, request: DefineClassRequest) -> Result<DefineClassReply, Status> {
+    async fn define_class(&self, _: Call, request: DefineClassRequest) -> Result<DefineClassReply> {
         let definition =
             convert::required("definition", request.definition)?.parse().map_err(Status::invalid)?;
         self.server.group()?.confirm_leadership().await?;
@@ -132,11 +116,11 @@ impl Admin for Service {
         Ok(DefineClassReply { class: FileClass::Named(id).to_raw() })
     }
 
-    async fn list_classes(&self, _: Call, _: ListClassesRequest) -> Result<ListClassesReply, Status> {
+    async fn list_classes(&self, _: Call, _: ListClassesRequest) -> Result<ListClassesReply> {
         Ok(ListClassesReply { classes: put_classes(&self.server.confirmed_state().await?.1.classes.all()) })
     }
 
-    async fn set_bucket(&self, _: Call, request: SetBucketRequest) -> Result<SetBucketReply, Status> {
+    async fn set_bucket(&self, _: Call, request: SetBucketRequest) -> Result<SetBucketReply> {
         let label =
             request.label.parse::<Label>().map_err(|error| Status::invalid(format!("label: {error}")))?;
         if request.servers.len() > BUCKET_SERVERS_MAX {
@@ -160,18 +144,14 @@ impl Admin for Service {
         }))
     }
 
-    async fn set_rebalance(
-        &self,
-        _: Call,
-        request: SetRebalanceRequest,
-    ) -> Result<SetRebalanceReply, Status> {
+    async fn set_rebalance(&self, _: Call, request: SetRebalanceRequest) -> Result<SetRebalanceReply> {
         commit(&self.server, CommandKind::Rebalance(RebalanceChange::try_from(request)?)).await?;
         // Each group balances its own parts. If all of them are within the threshold, so is their sum.
         self.server.ask_all(Follow).await?;
         Ok(SetRebalanceReply {})
     }
 
-    async fn list_quotas(&self, _: Call, request: ListQuotasRequest) -> Result<ListQuotasReply, Status> {
+    async fn list_quotas(&self, _: Call, request: ListQuotasRequest) -> Result<ListQuotasReply> {
         let root = Leader::confirmed(&self.server.leaders, GroupId::ROOT).await?;
         let after = if request.after == 0 { None } else { Some(convert::inode("after", request.after)?) };
         let mut directories = root.ask(root.group, ListQuotas { after }).await?.value;
@@ -183,22 +163,18 @@ impl Admin for Service {
         Ok(ListQuotasReply { directories: directories.into_iter().map(InodeId::raw).collect() })
     }
 
-    async fn set_owner_quota(
-        &self,
-        _: Call,
-        request: SetOwnerQuotaRequest,
-    ) -> Result<SetOwnerQuotaReply, Status> {
+    async fn set_owner_quota(&self, _: Call, request: SetOwnerQuotaRequest) -> Result<SetOwnerQuotaReply> {
         let owner = convert::required("owner", request.owner)?.into();
         let limits = convert::required("limits", request.limits)?.try_into()?;
         self.server.quotas.set_owner_quota(owner, limits).await?;
         Ok(SetOwnerQuotaReply {})
     }
 
-    async fn list_owners(&self, _: Call, request: ListOwnersRequest) -> Result<ListOwnersReply, Status> {
+    async fn list_owners(&self, _: Call, request: ListOwnersRequest) -> Result<ListOwnersReply> {
         self.server.quotas.list_owners(request.first.unwrap_or_default().into()).await
     }
 
-    async fn list_settings(&self, _: Call, _: ListSettingsRequest) -> Result<ListSettingsReply, Status> {
+    async fn list_settings(&self, _: Call, _: ListSettingsRequest) -> Result<ListSettingsReply> {
         let (_, state) = self.server.confirmed_state().await?;
         let entry = |setting: Setting| ClusterSetting {
             name: setting.name().to_owned(),
@@ -212,7 +188,7 @@ question!(1 => ListQuotas { after: Option<InodeId> } -> Share<Vec<InodeId>>);
 
 /// A page of the directories with quotas.
 impl Question for ListQuotas {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         let directories = leader.state.quotas.directories(self.after.unwrap_or_default());
         Ok(leader.share(directories.take(RECORDS_MAX).collect()))
     }

@@ -11,6 +11,7 @@
 //! Each round waits for all replies to the one before. If no hash has changed, all groups had the states of their
 //! entries between the last two rounds. The comparison protects the result; the pause only lets it succeed.
 
+use crate::Result;
 use crate::backup::service::{BackupService, pause, share};
 use crate::groups::{Leader, Leaders, Proto, question};
 use crate::snapshots::{Failure, Step, take_step};
@@ -174,7 +175,7 @@ question!(140 => Check { is_backup: bool } -> ());
 
 /// Fails if the group should not pause now.
 impl Step for Check {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         leader.confirm().await?;
         if !self.is_backup {
             leader.handle.barrier(BarrierStep::Check).await?;
@@ -191,7 +192,7 @@ question!(141 => Drain { number: SnapshotNumber } -> ());
 
 /// Waits until the group has no intent.
 impl Step for Drain {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         Ok(leader.handle.barrier(BarrierStep::Drain(self.number)).await?)
     }
 }
@@ -200,7 +201,7 @@ question!(142 => Pause { purpose: Purpose } -> Proto<PausedGroup>);
 
 /// Pauses the group's changes, for at most a second.
 impl Step for Pause {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         let backups = BackupService { leaders: leader.leaders.clone() };
         let Leader { leaders, group, handle, view, .. } = leader;
         let mut paused = PausedGroup::default();
@@ -244,7 +245,7 @@ question!(143 => Confirm { purpose: Purpose, roots: BTreeSet<InodeId> } -> Confi
 
 /// Ends the pause, and describes the state just before that.
 impl Step for Confirm {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         let Self { purpose, mut roots } = self;
         let confirmed = leader.confirm().await;
         let Purpose::Snapshot(number) = purpose else {
@@ -268,7 +269,7 @@ question!(144 => Abort { number: SnapshotNumber } -> ());
 
 /// Ends a snapshot's drain or pause after a failure.
 impl Step for Abort {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         Ok(leader.handle.barrier(BarrierStep::End(self.number)).await?)
     }
 }

@@ -8,8 +8,8 @@ pub(crate) use across_groups::Follow;
 pub(crate) use drain::{CheckRetirement, FindDamage};
 
 use super::exports::{no_export, requester};
-use crate::MetaServer;
 use crate::groups::Leaders;
+use crate::{MetaServer, Result};
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::env::Body;
 use mooseng_core::extent::{CompactionJob, EXTENT_BYTES};
@@ -30,15 +30,12 @@ use mooseng_net::rpc::{Call, Status};
 
 impl Leaders {
     /// Returns the root group's state if this server leads it. Only that leader receives heartbeats.
-    pub(super) async fn leading(&self) -> Result<(FileServiceHandle, GroupView, State), Status> {
+    pub(super) async fn leading(&self) -> Result<(FileServiceHandle, GroupView, State)> {
         self.leading_group(GroupId::ROOT, self.group()?).await
     }
 
     /// Like [`Self::leading`], for any group, and with every change that was acknowledged before this call.
-    pub(super) async fn confirmed(
-        &self,
-        group: GroupId,
-    ) -> Result<(FileServiceHandle, GroupView, State), Status> {
+    pub(super) async fn confirmed(&self, group: GroupId) -> Result<(FileServiceHandle, GroupView, State)> {
         let handle = self.replica(group)?;
         handle.confirm_leadership().await?;
         self.leading_group(group, handle).await
@@ -48,7 +45,7 @@ impl Leaders {
         &self,
         group: GroupId,
         handle: FileServiceHandle,
-    ) -> Result<(FileServiceHandle, GroupView, State), Status> {
+    ) -> Result<(FileServiceHandle, GroupView, State)> {
         let (view, state) = handle.copy().await?;
         if !leads(&view) {
             return Err(self.redirect(&view));
@@ -68,12 +65,12 @@ impl Leaders {
         Status::not_leader(leader.and_then(|(_, address)| address))
     }
 
-    pub(crate) async fn led_state(&self, group: GroupId) -> Result<State, Status> {
+    pub(crate) async fn led_state(&self, group: GroupId) -> Result<State> {
         Ok(self.leading_group(group, self.replica(group)?).await?.2)
     }
 
     /// The leader's state, with every change that was acknowledged before this call.
-    pub(crate) async fn confirmed_state(&self) -> Result<(GroupView, State), Status> {
+    pub(crate) async fn confirmed_state(&self) -> Result<(GroupView, State)> {
         self.group()?.confirm_leadership().await?;
         self.leading().await.map(|(_, view, state)| (view, state))
     }
@@ -84,7 +81,7 @@ impl MetaServer {
         &self,
         call: &Call,
         request: ChunkServersRequest,
-    ) -> Result<ChunkServersReply, Status> {
+    ) -> Result<ChunkServersReply> {
         let (_, view, state) = self.leading().await?;
         let principal = &call.claims()?.principal;
         if principal.role() == Role::Mount && state.exports.get(PrincipalId::of(principal)).is_none() {
@@ -144,7 +141,7 @@ impl MetaServer {
         &self,
         call: &Call,
         request: NextJobRequest,
-    ) -> Result<(NextJobReply, Body), Status> {
+    ) -> Result<(NextJobReply, Body)> {
         let ((group, handle), session) = (self.named_group(request.group)?, SessionId(request.session));
         let handle = self.sessions.with_session((group, handle), session).await?;
         let (_, view, state) = self.leading_group(group, handle).await?;

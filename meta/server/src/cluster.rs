@@ -1,7 +1,7 @@
 //! The `Cluster` service, used by operators and by joining servers.
 
 use super::replicas::HostedReplica;
-use crate::{Service, is_wildcard};
+use crate::{Result, Service, is_wildcard};
 use mooseng_core::env::{Address, Body};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
@@ -23,7 +23,7 @@ use mooseng_net::rpc::{Call, Code, Status};
 
 impl Service {
     /// The replica of a group that an operator names. No retry helps if there is no such group.
-    fn replica(&self, group: u64) -> Result<FileServiceHandle, Status> {
+    fn replica(&self, group: u64) -> Result<FileServiceHandle> {
         match self.server.replicas.get(GroupId(group)) {
             Some(_) => self.server.replica(GroupId(group)),
             None => Err(Status::new(Code::NotHere, format!("no {} on this server", GroupId(group)))),
@@ -105,7 +105,7 @@ fn group_status(group: GroupId, view: &GroupView) -> GroupStatus {
     }
 }
 
-fn replica(raw: u64) -> Result<ReplicaId, Status> {
+fn replica(raw: u64) -> Result<ReplicaId> {
     if raw == 0 {
         return Err(Status::invalid("replica: must be at least 1"));
     }
@@ -113,7 +113,7 @@ fn replica(raw: u64) -> Result<ReplicaId, Status> {
 }
 
 impl Cluster for Service {
-    async fn status(&self, _: Call, _: StatusRequest) -> Result<StatusReply, Status> {
+    async fn status(&self, _: Call, _: StatusRequest) -> Result<StatusReply> {
         let mut groups = Vec::new();
         for group in self.server.replicas.groups() {
             groups.push(self.status_of(group).await);
@@ -136,11 +136,7 @@ impl Cluster for Service {
         })
     }
 
-    async fn join_replica(
-        &self,
-        call: Call,
-        request: JoinReplicaRequest,
-    ) -> Result<JoinReplicaReply, Status> {
+    async fn join_replica(&self, call: Call, request: JoinReplicaRequest) -> Result<JoinReplicaReply> {
         call.require(&Principal::meta(ServerId(request.server)))?;
         if GroupId(request.group) != GroupId::ROOT {
             self.server.check_generation(request.generation)?;
@@ -173,22 +169,14 @@ impl Cluster for Service {
         Ok(JoinReplicaReply { replica: replica.0, index, unsupported_level: 0 })
     }
 
-    async fn remove_replica(
-        &self,
-        _: Call,
-        request: RemoveReplicaRequest,
-    ) -> Result<RemoveReplicaReply, Status> {
+    async fn remove_replica(&self, _: Call, request: RemoveReplicaRequest) -> Result<RemoveReplicaReply> {
         let handle = self.replica(request.group)?;
         let request = MemberRequest::Remove(replica(request.replica)?);
         let index = handle.ask(Lane::Request, |reply| Input::Membership { request, reply }).await?;
         Ok(RemoveReplicaReply { index })
     }
 
-    async fn transfer_leader(
-        &self,
-        _: Call,
-        request: TransferLeaderRequest,
-    ) -> Result<TransferLeaderReply, Status> {
+    async fn transfer_leader(&self, _: Call, request: TransferLeaderRequest) -> Result<TransferLeaderReply> {
         let handle = self.replica(request.group)?;
         let target = replica(request.replica)?;
         handle.ask(Lane::Request, |reply| Input::Transfer { target, reply }).await?;
@@ -199,7 +187,7 @@ impl Cluster for Service {
         &self,
         call: Call,
         request: RegisterChunkServerRequest,
-    ) -> Result<RegisterChunkServerReply, Status> {
+    ) -> Result<RegisterChunkServerReply> {
         call.require(&Principal::chunk(ServerId(request.process)))?;
         self.server.register_chunk_server(request).await
     }
@@ -208,20 +196,16 @@ impl Cluster for Service {
         &self,
         call: Call,
         request: ChunkHeartbeatRequest,
-    ) -> Result<ChunkHeartbeatReply, Status> {
+    ) -> Result<ChunkHeartbeatReply> {
         call.require(&Principal::chunk(ServerId(request.process)))?;
         self.server.chunk_heartbeat(request).await
     }
 
-    async fn chunk_servers(
-        &self,
-        call: Call,
-        request: ChunkServersRequest,
-    ) -> Result<ChunkServersReply, Status> {
+    async fn chunk_servers(&self, call: Call, request: ChunkServersRequest) -> Result<ChunkServersReply> {
         self.server.chunk_servers(&call, request).await
     }
 
-    async fn next_job(&self, call: Call, request: NextJobRequest) -> Result<(NextJobReply, Body), Status> {
+    async fn next_job(&self, call: Call, request: NextJobRequest) -> Result<(NextJobReply, Body)> {
         self.server.next_job(&call, request).await
     }
 }

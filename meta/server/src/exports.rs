@@ -4,7 +4,7 @@ pub(crate) mod across_groups;
 
 pub(crate) use across_groups::{ClimbToRoot, FindResidence, LookUp, Reach, RevokeExport};
 
-use crate::{MetaServer, Service};
+use crate::{MetaServer, Result, Service};
 use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_core::capability::{Key, PartAccess, PartRight, PrincipalId};
@@ -46,7 +46,7 @@ pub(super) struct Rotation {
 }
 
 /// The caller of a request, unless it may do everything.
-pub(super) fn requester(call: &Call, proofs: Option<&Proofs>) -> Result<Option<Arc<Requester>>, Status> {
+pub(super) fn requester(call: &Call, proofs: Option<&Proofs>) -> Result<Option<Arc<Requester>>> {
     Ok(Requester::new(&call.claims()?.principal, proofs).map(Arc::new))
 }
 
@@ -102,11 +102,11 @@ impl MetaServer {
     }
 }
 
-async fn propose(server: &MetaServer, command: ExportCommand) -> Result<Reply, Status> {
+async fn propose(server: &MetaServer, command: ExportCommand) -> Result<Reply> {
     Ok(server.group()?.propose(CommandKind::Export(command)).await?.0)
 }
 
-fn draw_principal(env: &Env, name: &str) -> Result<Principal, Status> {
+fn draw_principal(env: &Env, name: &str) -> Result<Principal> {
     Principal::new(Role::Mount, name).map_err(|error| Status::invalid(error.to_string()))?;
     if name.len() > NAME_BYTES_MAX {
         return Err(Status::invalid(format!("name: use at most {NAME_BYTES_MAX} characters")));
@@ -116,7 +116,7 @@ fn draw_principal(env: &Env, name: &str) -> Result<Principal, Status> {
         .map_err(|error| Status::invalid(error.to_string()))
 }
 
-pub(crate) fn check_path(path: &[u8]) -> Result<(), Status> {
+pub(crate) fn check_path(path: &[u8]) -> Result<()> {
     if path.starts_with(b"/") && path.len() <= PATH_BYTES_MAX {
         return Ok(());
     }
@@ -124,7 +124,7 @@ pub(crate) fn check_path(path: &[u8]) -> Result<(), Status> {
 }
 
 /// Finds the directory at an absolute path.
-async fn resolve(server: &MetaServer, state: &State, path: &Bytes) -> Result<InodeId, Status> {
+async fn resolve(server: &MetaServer, state: &State, path: &Bytes) -> Result<InodeId> {
     check_path(path)?;
     let refused =
         |refusal: Refusal| Status::invalid(format!("path: {refusal}; name a directory of the cluster"));
@@ -165,7 +165,7 @@ async fn status(server: &MetaServer, state: &State, record: &ExportRecord) -> Ex
 }
 
 impl Exports for Service {
-    async fn grant_export(&self, _: Call, request: GrantExportRequest) -> Result<GrantExportReply, Status> {
+    async fn grant_export(&self, _: Call, request: GrantExportRequest) -> Result<GrantExportReply> {
         let GrantExportRequest { name, path, rule, broker, classes } = request;
         let classes = convert::granted_classes(&classes)?;
         let broker = convert::broker("broker", &broker)?;
@@ -201,18 +201,14 @@ impl Exports for Service {
         }
     }
 
-    async fn list_exports(&self, _: Call, request: ListExportsRequest) -> Result<ListExportsReply, Status> {
+    async fn list_exports(&self, _: Call, request: ListExportsRequest) -> Result<ListExportsReply> {
         let state = self.server.confirmed_state().await?.1;
         let records = page(&state, &request.after, |_| true);
         let statuses = Vec::from_iter(records.into_iter().map(|record| status(&self.server, &state, record)));
         Ok(ListExportsReply { exports: join_all(statuses).await })
     }
 
-    async fn list_secrets(
-        &self,
-        call: Call,
-        request: ListExportsRequest,
-    ) -> Result<ListSecretsReply, Status> {
+    async fn list_secrets(&self, call: Call, request: ListExportsRequest) -> Result<ListSecretsReply> {
         let caller = &call.claims()?.principal;
         let state = self.server.confirmed_state().await?.1;
         let Some(keys) = state.exports.keys() else { return Ok(ListSecretsReply::default()) };
@@ -228,7 +224,7 @@ impl Exports for Service {
         Ok(ListSecretsReply { exports })
     }
 
-    async fn check_root(&self, _: Call, request: CheckRootRequest) -> Result<CheckRootReply, Status> {
+    async fn check_root(&self, _: Call, request: CheckRootRequest) -> Result<CheckRootReply> {
         let directory = convert::inode("directory", request.directory)?;
         let state = self.server.confirmed_state().await?.1;
         let catalog = state.snapshots.catalog();
@@ -239,11 +235,7 @@ impl Exports for Service {
         Ok(CheckRootReply { is_root })
     }
 
-    async fn revoke_export(
-        &self,
-        _: Call,
-        request: RevokeExportRequest,
-    ) -> Result<RevokeExportReply, Status> {
+    async fn revoke_export(&self, _: Call, request: RevokeExportRequest) -> Result<RevokeExportReply> {
         let principal = convert::mount_principal("principal", &request.principal)?;
         let (id, state) = (PrincipalId::of(&principal), self.server.confirmed_state().await?.1);
         let (mut map_index, mut sessions) = (state.applied(), state.sessions.of_principal(id).count() as u64);
@@ -256,11 +248,7 @@ impl Exports for Service {
         Ok(RevokeExportReply { sessions })
     }
 
-    async fn get_capability(
-        &self,
-        call: Call,
-        request: GetCapabilityRequest,
-    ) -> Result<GetCapabilityReply, Status> {
+    async fn get_capability(&self, call: Call, request: GetCapabilityRequest) -> Result<GetCapabilityReply> {
         let Some(requester) = requester(&call, request.proofs.as_ref())? else {
             return Ok(GetCapabilityReply { capability: Some(0), proofs: None });
         };

@@ -18,7 +18,7 @@ pub(crate) use questions::{
 };
 
 use super::chunk_servers::leads;
-use crate::{MetaServer, Service};
+use crate::{MetaServer, Result, Service};
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::env::{Address, sleep};
@@ -30,7 +30,7 @@ use mooseng_net::proto::groups::{
     FindSessionsReply, FindSessionsRequest, GroupMessages, GroupReports, Groups, GroupsClient, LeaderAnswer,
     LeaderQuestion, ListHeartbeatsReply, ListHeartbeatsRequest, ServerHeartbeat,
 };
-use mooseng_net::rpc::{Call, CallError, Status};
+use mooseng_net::rpc::{Call, CallError};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -170,19 +170,11 @@ impl Groups for Service {
         }
     }
 
-    async fn find_sessions(
-        &self,
-        _: Call,
-        request: FindSessionsRequest,
-    ) -> Result<FindSessionsReply, Status> {
+    async fn find_sessions(&self, _: Call, request: FindSessionsRequest) -> Result<FindSessionsReply> {
         self.server.sessions.find_sessions_here(&request).await
     }
 
-    async fn list_heartbeats(
-        &self,
-        _: Call,
-        request: ListHeartbeatsRequest,
-    ) -> Result<ListHeartbeatsReply, Status> {
+    async fn list_heartbeats(&self, _: Call, request: ListHeartbeatsRequest) -> Result<ListHeartbeatsReply> {
         self.server.list_heartbeats(request).await
     }
 
@@ -200,7 +192,7 @@ impl Groups for Service {
         }
     }
 
-    async fn ask_leader(&self, _: Call, question: LeaderQuestion) -> Result<LeaderAnswer, Status> {
+    async fn ask_leader(&self, _: Call, question: LeaderQuestion) -> Result<LeaderAnswer> {
         self.server.check_generation(question.generation)?;
         answer(&self.server.leaders, &question).await
     }

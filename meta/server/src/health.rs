@@ -3,10 +3,10 @@
 
 use super::keys::key_report;
 use super::maintenance::MaintenanceProgress;
-use crate::MetaServer;
 use crate::groups::{
     Leader, Leaders, Leadership, Proto, Question, SCAN_TIMEOUT, Share, cover_all_slots, question,
 };
+use crate::{MetaServer, Result};
 use mooseng_core::id::{GroupId, InodeId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::SliceInfo;
@@ -41,7 +41,7 @@ pub(super) const RECORDS_MAX: usize = 20_000;
 const RECORD_BYTES: usize = 48;
 
 impl MetaServer {
-    pub(super) async fn leader_health(&self, request: HealthRequest) -> Result<HealthReply, Status> {
+    pub(super) async fn leader_health(&self, request: HealthRequest) -> Result<HealthReply> {
         let (handle, group, state) = self.confirmed(GroupId::ROOT).await?;
         let members = members(&group, Some(self.now()));
         let is_rotating = state.hosts.rotation_stage() != RotationStage::Idle;
@@ -165,7 +165,7 @@ impl Health {
     }
 
     /// Continues the walk in the group that owns its next inode.
-    pub(super) async fn find_files(&self, request: FindFilesRequest) -> Result<FindFilesReply, Status> {
+    pub(super) async fn find_files(&self, request: FindFilesRequest) -> Result<FindFilesReply> {
         let (_, from) = parse_search(request.clone())?;
         let root = Leader::confirmed(&self.leaders, GroupId::ROOT).await?;
         Ok(root.ask(root.state.layout.owner_of(from.inode()), FindFiles { request: Proto(request) }).await?.0)
@@ -199,7 +199,7 @@ question!(30 => ReportHealth { request: Proto<HealthRequest> } -> Share<GroupHea
 impl Question for ReportHealth {
     const LEADERSHIP: Leadership = Leadership::Informed;
 
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         let health = Health { leaders: leader.leaders.clone() };
         let keys = Proto(GroupKeyUse { versions: leader.state.key_use() });
         let report = health::share_of(health.report_data(leader.state.clone()).await, self.request.0);
@@ -214,7 +214,7 @@ impl Question for CheckStop {
     const TIMEOUT: Duration = SCAN_TIMEOUT;
     const LEADERSHIP: Leadership = Leadership::Informed;
 
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         let Self { request: Proto(request) } = self;
         let state = leader.state.clone();
         let view = health_view(&leader)?;
@@ -240,7 +240,7 @@ question!(32 => FindFiles { request: Proto<FindFilesRequest> } -> Proto<FindFile
 impl Question for FindFiles {
     const LEADERSHIP: Leadership = Leadership::Informed;
 
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         let Self { request: Proto(request) } = self;
         let lists_erased = request.filter() == FileFilter::Unreadable;
         let (wanted, from) = parse_search(request)?;
@@ -271,7 +271,7 @@ fn batch_bytes(state: &State) -> usize {
 
 type Filter = Box<dyn Fn(&HealthView, &SliceInfo) -> bool + Send>;
 
-fn parse_search(request: FindFilesRequest) -> Result<(Filter, health::TreePosition), Status> {
+fn parse_search(request: FindFilesRequest) -> Result<(Filter, health::TreePosition)> {
     let wanted: Filter = match request.filter() {
         FileFilter::Unreadable => Box::new(|view, info| view.health(info).is_unreadable()),
         FileFilter::AtRisk => Box::new(HealthView::is_at_risk),

@@ -16,6 +16,7 @@ pub(super) use rotation::{AuthorityState, finish_rotations};
 pub use signer::CertificateConfig;
 
 use super::chunk_servers::addresses as member_addresses;
+use crate::Result;
 use crate::groups::Leaders;
 use crate::keys::DataKeys;
 use bytes::Bytes;
@@ -60,7 +61,7 @@ fn invalid(error: IdentityError) -> Status {
 }
 
 impl HostsService {
-    pub(crate) async fn commit_hosts(&self, command: HostCommand) -> Result<ServerId, Status> {
+    pub(crate) async fn commit_hosts(&self, command: HostCommand) -> Result<ServerId> {
         command.check()?;
         match self.group()?.propose(CommandKind::Hosts(command)).await? {
             (Reply::Hosts(result), _) => Ok(result?),
@@ -69,7 +70,7 @@ impl HostsService {
     }
 
     /// Logs a client's certificate before the client gets it, so that operators can list it. `state` has its CA.
-    async fn record_certificate(&self, state: &State, certificate: &Bytes) -> Result<(), Status> {
+    async fn record_certificate(&self, state: &State, certificate: &Bytes) -> Result<()> {
         let claims = self.env.authority().read(&Certificate(certificate.clone())).map_err(invalid)?;
         let principal = claims.principal;
         if principal.role().is_server() || state.hosts.host_of(&principal).is_some() {
@@ -100,7 +101,7 @@ fn client_of(grant: &Grant, role: &str) -> Result<Principal, HostRefusal> {
 }
 
 /// A sign-in must end after its hours, so it gets no further certificate.
-fn refuse_sign_in(caller: &Claims) -> Result<(), Status> {
+fn refuse_sign_in(caller: &Claims) -> Result<()> {
     if caller.is_sign_in() {
         return Err(Status::new(Code::Denied, "a sign-in cannot be extended; sign in again"));
     }
@@ -144,7 +145,7 @@ fn host_status(state: &State, number: ServerId, host: &HostRecord) -> HostStatus
 }
 
 impl Hosts for HostsService {
-    async fn join(&self, _: Call, request: JoinRequest) -> Result<JoinReply, Status> {
+    async fn join(&self, _: Call, request: JoinRequest) -> Result<JoinReply> {
         let hash = TokenSecret(convert::nonce("secret", &request.secret)?).hash();
         let nonce = blake3::hash(&convert::nonce("nonce", &request.nonce)?);
         let joiner = std::array::from_fn(|at| nonce.as_bytes()[at]);
@@ -189,7 +190,7 @@ impl Hosts for HostsService {
         Ok(reply)
     }
 
-    async fn add_disk(&self, call: Call, request: AddDiskRequest) -> Result<AddDiskReply, Status> {
+    async fn add_disk(&self, call: Call, request: AddDiskRequest) -> Result<AddDiskReply> {
         refuse_sign_in(call.claims()?)?;
         let (view, state) = self.confirmed_state().await?;
         let caller = &call.claims()?.principal;
@@ -211,7 +212,7 @@ impl Hosts for HostsService {
         })
     }
 
-    async fn renew(&self, call: Call, request: RenewRequest) -> Result<RenewReply, Status> {
+    async fn renew(&self, call: Call, request: RenewRequest) -> Result<RenewReply> {
         refuse_sign_in(call.claims()?)?;
         let (caller, subject) = (&call.claims()?.principal, request.principal.parse().map_err(invalid)?);
         let (view, state) = self.confirmed_state().await?;
@@ -229,7 +230,7 @@ impl Hosts for HostsService {
         &self,
         call: Call,
         request: CheckAuthoritiesRequest,
-    ) -> Result<CheckAuthoritiesReply, Status> {
+    ) -> Result<CheckAuthoritiesReply> {
         // It could not follow a rotation, and so would hold that up.
         refuse_sign_in(call.claims()?)?;
         let authorities = self.check_authorities(&call.claims()?.principal, request).await?;
@@ -240,32 +241,20 @@ impl Hosts for HostsService {
         &self,
         _: Call,
         request: RotateAuthorityRequest,
-    ) -> Result<RotateAuthorityReply, Status> {
+    ) -> Result<RotateAuthorityReply> {
         self.begin_rotation(request).await.map(|()| RotateAuthorityReply {})
     }
 
-    async fn rotation_status(
-        &self,
-        _: Call,
-        _: RotationStatusRequest,
-    ) -> Result<RotationStatusReply, Status> {
+    async fn rotation_status(&self, _: Call, _: RotationStatusRequest) -> Result<RotationStatusReply> {
         let (view, state) = self.confirmed_state().await?;
         self.rotation_report(&view, &state)
     }
 
-    async fn save_master_key(
-        &self,
-        _: Call,
-        request: SaveMasterKeyRequest,
-    ) -> Result<SaveMasterKeyReply, Status> {
+    async fn save_master_key(&self, _: Call, request: SaveMasterKeyRequest) -> Result<SaveMasterKeyReply> {
         self.save_master_key(request.steps, request.forget).await.map(|()| SaveMasterKeyReply {})
     }
 
-    async fn create_token(
-        &self,
-        call: Call,
-        request: CreateTokenRequest,
-    ) -> Result<CreateTokenReply, Status> {
+    async fn create_token(&self, call: Call, request: CreateTokenRequest) -> Result<CreateTokenReply> {
         let caller = &call.claims()?.principal;
         let token = match caller.role() {
             Role::Broker => self.create_brokered_token(caller, request).await?,
@@ -274,11 +263,7 @@ impl Hosts for HostsService {
         Ok(CreateTokenReply { token: token.to_string() })
     }
 
-    async fn revoke_identity(
-        &self,
-        _: Call,
-        request: RevokeIdentityRequest,
-    ) -> Result<RevokeIdentityReply, Status> {
+    async fn revoke_identity(&self, _: Call, request: RevokeIdentityRequest) -> Result<RevokeIdentityReply> {
         let command = match convert::required("subject", request.subject)? {
             revoke_identity_request::Subject::TokenHash(hash) => {
                 let hash =
@@ -302,11 +287,7 @@ impl Hosts for HostsService {
         Ok(RevokeIdentityReply {})
     }
 
-    async fn list_identities(
-        &self,
-        _: Call,
-        request: ListIdentitiesRequest,
-    ) -> Result<ListIdentitiesReply, Status> {
+    async fn list_identities(&self, _: Call, request: ListIdentitiesRequest) -> Result<ListIdentitiesReply> {
         let (_, state) = self.confirmed_state().await?;
         let now = self.wall();
         let tokens = if request.after.is_empty() { state.valid_tokens(now) } else { Vec::new() };
@@ -314,13 +295,13 @@ impl Hosts for HostsService {
         Ok(ListIdentitiesReply { tokens, credentials: rest.take(PAGE_CREDENTIALS_MAX).collect() })
     }
 
-    async fn list_hosts(&self, _: Call, request: ListHostsRequest) -> Result<ListHostsReply, Status> {
+    async fn list_hosts(&self, _: Call, request: ListHostsRequest) -> Result<ListHostsReply> {
         let (_, state) = self.confirmed_state().await?;
         let page = state.hosts.all().filter(|(number, _)| number.0 > request.after).take(PAGE_HOSTS_MAX);
         Ok(ListHostsReply { hosts: page.map(|(number, host)| host_status(&state, number, host)).collect() })
     }
 
-    async fn remove_host(&self, _: Call, request: RemoveHostRequest) -> Result<RemoveHostReply, Status> {
+    async fn remove_host(&self, _: Call, request: RemoveHostRequest) -> Result<RemoveHostReply> {
         let (host, (_, state)) = (ServerId(request.host), self.confirmed_state().await?);
         let metadata: Vec<_> =
             state.hosts.members().filter(|(_, host)| host.metadata).map(|(number, _)| number).collect();
@@ -332,7 +313,7 @@ impl Hosts for HostsService {
         Ok(RemoveHostReply {})
     }
 
-    async fn wall_clock(&self, _: Call, _: WallClockRequest) -> Result<WallClockReply, Status> {
+    async fn wall_clock(&self, _: Call, _: WallClockRequest) -> Result<WallClockReply> {
         Ok(WallClockReply { time: self.wall().0 })
     }
 

@@ -1,8 +1,8 @@
 //! The `Keys` service, and the opening of slices for replies. [`mooseng_meta_state::keys`] has the rules.
 
-use crate::Service;
 use crate::chunk_servers::Follow;
 use crate::groups::{Leader, Leaders, Proto, Question, Share, cover_all_slots, question};
+use crate::{Result, Service};
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::extent::{CompactionJob, SliceInfo};
@@ -62,7 +62,7 @@ question!(40 => CountKeyUse -> Share<Proto<GroupKeyUse>>);
 
 /// Counts the slices of each key version.
 impl Question for CountKeyUse {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         Ok(leader.share(Proto(GroupKeyUse { versions: leader.state.key_use() })))
     }
 }
@@ -85,14 +85,14 @@ pub(crate) struct DataKeys {
 
 impl DataKeys {
     /// Unwraps the keys and opens the inline bytes of slices that the caller may read.
-    pub(crate) fn open_slices(&self, slices: &mut [SliceInfo]) -> Result<(), Status> {
+    pub(crate) fn open_slices(&self, slices: &mut [SliceInfo]) -> Result<()> {
         let keyring = self.keyring();
         let opened = slices.iter_mut().try_for_each(|info| keyring.open_slice(self.env.authority(), info));
         Ok(opened.map_err(denial)?)
     }
 
     /// Also decides whether the worker seals. A planner that has not heard of a key must not have data decrypted.
-    pub(crate) fn open_job(&self, state: &State, job: &mut CompactionJob) -> Result<(), Status> {
+    pub(crate) fn open_job(&self, state: &State, job: &mut CompactionJob) -> Result<()> {
         let keyring = self.keyring();
         if keyring.keys.changes() < state.keys.key_changes() {
             return Err(denial(KeyError::Lagging).into());
@@ -102,7 +102,7 @@ impl DataKeys {
     }
 
     /// Takes one step towards sealing all keys under the master key of a rotation.
-    pub(crate) async fn reseal_keys(&self, root: &State) -> Result<(), Status> {
+    pub(crate) async fn reseal_keys(&self, root: &State) -> Result<()> {
         let command = KeyCommand::reseal(root, self.env.authority(), &self.master_keys());
         self.commit_keys(command.map_err(|error| self.unusable_master_key(error))?).await
     }
@@ -114,7 +114,7 @@ impl DataKeys {
         ))
     }
 
-    async fn commit_keys(&self, command: KeyCommand) -> Result<(), Status> {
+    async fn commit_keys(&self, command: KeyCommand) -> Result<()> {
         match self.group()?.propose(CommandKind::Keys(command)).await?.0 {
             Reply::Done => Ok(()),
             Reply::Refused(Refusal::NotFound) => {
@@ -128,7 +128,7 @@ impl DataKeys {
     }
 
     /// Returns when each other group has logged the changes of keys so far.
-    pub(crate) async fn spread_key_changes(&self) -> Result<(), Status> {
+    pub(crate) async fn spread_key_changes(&self) -> Result<()> {
         let end = self.now() + SPREAD_WAIT;
         loop {
             match self.ask_all(Follow).await {
@@ -138,7 +138,7 @@ impl DataKeys {
         }
     }
 
-    async fn destroy_keys(&self, versions: BTreeSet<KeyVersion>, erase: bool) -> Result<(), Status> {
+    async fn destroy_keys(&self, versions: BTreeSet<KeyVersion>, erase: bool) -> Result<()> {
         let keys = self.confirmed_state().await?.1.class_keys();
         keys.check_destruction(&versions).map_err(Status::invalid)?;
         if versions.iter().all(|version| keys.is_destroyed(*version)) {
@@ -158,7 +158,7 @@ impl DataKeys {
         Ok(())
     }
 
-    async fn check_unused(&self, versions: &BTreeSet<KeyVersion>) -> Result<(), Status> {
+    async fn check_unused(&self, versions: &BTreeSet<KeyVersion>) -> Result<()> {
         let (_, root) = self.confirmed_state().await?;
         let others = self.ask_shares(&root, CountKeyUse).await?;
         for status in key_report(&root, others.iter().map(|used| &used.0), true).versions {
@@ -173,11 +173,7 @@ impl DataKeys {
 }
 
 impl Keys for Service {
-    async fn add_key_version(
-        &self,
-        _: Call,
-        request: AddKeyVersionRequest,
-    ) -> Result<AddKeyVersionReply, Status> {
+    async fn add_key_version(&self, _: Call, request: AddKeyVersionRequest) -> Result<AddKeyVersionReply> {
         let server = &self.server;
         let name: KeyName = request.name.parse().map_err(|why| Status::invalid(format!("name: {why}")))?;
         let previous = KeyVersion::from_raw(request.previous);
@@ -194,7 +190,7 @@ impl Keys for Service {
         Ok(AddKeyVersionReply { version: version.ok_or_else(|| unknown_key(&name))?.to_raw() })
     }
 
-    async fn list_keys(&self, _: Call, _: ListKeysRequest) -> Result<KeyReport, Status> {
+    async fn list_keys(&self, _: Call, _: ListKeysRequest) -> Result<KeyReport> {
         let (_, root) = self.server.confirmed_state().await?;
         let replies = self.server.ask_each(CountKeyUse).await;
         let shares = || replies.iter().flat_map(|(_, reply)| reply);
@@ -205,7 +201,7 @@ impl Keys for Service {
         &self,
         _: Call,
         request: DestroyKeyVersionsRequest,
-    ) -> Result<DestroyKeyVersionsReply, Status> {
+    ) -> Result<DestroyKeyVersionsReply> {
         let versions = request.versions.into_iter().map(KeyVersion::from_raw).collect::<Option<_>>();
         let versions = versions
             .ok_or_else(|| Status::invalid("versions: they begin at 1; see `mooseng security key ls`"))?;
@@ -213,11 +209,7 @@ impl Keys for Service {
         self.server.keys.spread_key_changes().await.map(|()| DestroyKeyVersionsReply {})
     }
 
-    async fn forget_master_keys(
-        &self,
-        _: Call,
-        _: ForgetMasterKeysRequest,
-    ) -> Result<ForgetMasterKeysReply, Status> {
+    async fn forget_master_keys(&self, _: Call, _: ForgetMasterKeysRequest) -> Result<ForgetMasterKeysReply> {
         self.server.hosts.forget_master_keys().await.map(|()| ForgetMasterKeysReply {})
     }
 }

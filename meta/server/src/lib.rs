@@ -88,6 +88,8 @@ use mooseng_net::rpc::{self, Channels};
 use mooseng_storage::{Identity, Role, StorageError};
 use std::sync::{Arc, OnceLock};
 
+type Result<T, E = mooseng_net::rpc::Status> = std::result::Result<T, E>;
+
 /// Why a server does not start, or stops: one line for an operator.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]

@@ -1,13 +1,12 @@
 //! Surveys the lock waits of all groups for [`mooseng_meta_service::locks::deadlock`]. Only a wait that outlasts its call starts a search.
 
-use crate::MetaServer;
 use crate::groups::{Leader, Proto, Question, question};
+use crate::{MetaServer, Result};
 use futures::future::join;
 use mooseng_core::env::sleep;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_meta_service::locks::deadlock::{WaitEdge, WaitGraph, lasting, victims};
 use mooseng_net::proto::groups::LockWaitEdge;
-use mooseng_net::rpc::Status;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ question!(60 => ListLockWaits -> Vec<Proto<LockWaitEdge>>);
 
 /// The waits for fcntl locks in this group.
 impl Question for ListLockWaits {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         let encode = |WaitEdge { waiter: (session, owner), number, holder: (holder_session, holder) }| {
             LockWaitEdge { session: session.0, owner, number, holder_session: holder_session.0, holder }
         };
@@ -43,7 +42,7 @@ impl MetaServer {
         });
     }
 
-    async fn break_deadlocks(&self, group: GroupId) -> Result<(), Status> {
+    async fn break_deadlocks(&self, group: GroupId) -> Result<()> {
         let find = |graph: WaitGraph, candidates: Vec<WaitEdge>| {
             self.env.compute(graph.len() * candidates.len(), move || victims(&graph, candidates))
         };

@@ -3,7 +3,7 @@
 mod announcements;
 mod log;
 
-use crate::{MetaServer, Service};
+use crate::{MetaServer, Result, Service};
 use announcements::Announcements;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::GroupId;
@@ -17,7 +17,7 @@ use mooseng_net::proto::metalogger::{
     AnnounceMetaloggerReply, AnnounceMetaloggerRequest, ListMetaloggersReply, ListMetaloggersRequest,
     MetaloggerStatus, Metaloggers, ReadLogReply, ReadLogRequest,
 };
-use mooseng_net::rpc::{Call, Status};
+use mooseng_net::rpc::Call;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -65,7 +65,7 @@ async fn keep_retention_tidy(server: Arc<MetaServer>) {
 }
 
 impl Metaloggers for Service {
-    async fn read_log(&self, call: Call, request: ReadLogRequest) -> Result<ReadLogReply, Status> {
+    async fn read_log(&self, call: Call, request: ReadLogRequest) -> Result<ReadLogReply> {
         let server = &self.server;
         if !server.metalogger_state.is_tidied.swap(true, Ordering::Relaxed) {
             server.env.spawn("retention tidied", keep_retention_tidy(server.clone()));
@@ -90,7 +90,7 @@ impl Metaloggers for Service {
         &self,
         call: Call,
         request: AnnounceMetaloggerRequest,
-    ) -> Result<AnnounceMetaloggerReply, Status> {
+    ) -> Result<AnnounceMetaloggerReply> {
         let server = &self.server;
         let sender = call.claims()?;
         let report = announcements::checked(convert::required("report", request.report)?)?;
@@ -112,11 +112,7 @@ impl Metaloggers for Service {
         Ok(AnnounceMetaloggerReply { members: server.member_addresses(), revoked })
     }
 
-    async fn list_metaloggers(
-        &self,
-        _: Call,
-        _: ListMetaloggersRequest,
-    ) -> Result<ListMetaloggersReply, Status> {
+    async fn list_metaloggers(&self, _: Call, _: ListMetaloggersRequest) -> Result<ListMetaloggersReply> {
         let (_, root) = self.server.group()?.copy().await?;
         let metaloggers = self.server.metaloggers(&root);
         let retention = self.server.retention.lock();

@@ -8,7 +8,7 @@ pub(crate) use locations::{Locate, Locations};
 
 use super::exports::{no_export, requester};
 use crate::volumes::{VolumeSafety, given_plan, with_terms};
-use crate::{MetaServer, Service};
+use crate::{MetaServer, Result, Service};
 use futures::TryFutureExt;
 use mooseng_core::id::{GroupId, SessionId, Slot, VolumeId};
 use mooseng_core::lease::Poll;
@@ -43,7 +43,7 @@ pub(super) async fn read_at(
     session: SessionId,
     request: ReadRequest,
     requester: Option<Arc<Requester>>,
-) -> Result<(ReadReply, u64), Status> {
+) -> Result<(ReadReply, u64)> {
     Ok(match group.read_as(session, request, requester).await? {
         ReadReply::Unattached(reply, term) => (*reply, term),
         ReadReply::Redirect { slot, owner } => return Err(wrong_group(slot, owner)),
@@ -60,7 +60,7 @@ impl Service {
         session: SessionId,
         request: ReadRequest,
         requester: Option<Arc<Requester>>,
-    ) -> Result<(ReadReply, u64), Status> {
+    ) -> Result<(ReadReply, u64)> {
         match &request {
             ReadRequest::Query { query, .. } => self.count_load(query.slot(), SlotUse::Read),
             ReadRequest::Open { inode, .. } => self.count_load(inode.slot(), SlotUse::Read),
@@ -83,7 +83,7 @@ impl Service {
         request: &HoldRequest,
         session: SessionId,
         read: ReadRequest,
-    ) -> Result<HoldReply, Status> {
+    ) -> Result<HoldReply> {
         let requester = requester(call, request.proofs.as_ref())?;
         let group = self.server.sessions.in_group(request.group, session).await?;
         match self.read(call, group, session, read, requester).await? {
@@ -114,7 +114,7 @@ impl Service {
     }
 
     /// Checks that a mount or a worker may open a session.
-    async fn admit(&self, call: &Call, requester: &Arc<Requester>) -> Result<(), Status> {
+    async fn admit(&self, call: &Call, requester: &Arc<Requester>) -> Result<()> {
         match read_at(self.server.group()?, SessionId(0), ReadRequest::Admit, Some(requester.clone()))
             .await?
             .0
@@ -126,7 +126,7 @@ impl Service {
     }
 
     /// A mount must stay in its generation, because its caches and buffered data belong to that history.
-    async fn is_restored_since(&self, predecessor: SessionId) -> Result<bool, Status> {
+    async fn is_restored_since(&self, predecessor: SessionId) -> Result<bool> {
         match self.server.leading().await?.2.session_origin(predecessor) {
             SessionOrigin::Current => Ok(false),
             SessionOrigin::Earlier => Ok(true),
@@ -172,7 +172,7 @@ pub(crate) fn refused(reply: &Reply) -> Status {
     }
 }
 
-fn mutate_reply(done: ChangeReply, requester: Option<&Requester>) -> Result<MutateReply, Status> {
+fn mutate_reply(done: ChangeReply, requester: Option<&Requester>) -> Result<MutateReply> {
     let ChangeReply { reply, granted, held, slot_moves, pause, .. } = done;
     let (outcome, index) = match reply {
         Reply::Outcome { outcome, index } => (outcome, index),
@@ -221,27 +221,23 @@ type Change = (CommandKind, ClientState);
 
 impl Route<'_> {
     /// Claims the allowances that the change lacks.
-    fn claim_and_send(&self, change: Change) -> impl Future<Output = Result<ChangeReply, Status>> {
+    fn claim_and_send(&self, change: Change) -> impl Future<Output = Result<ChangeReply>> {
         self.server.quotas.with_allowance(self.group, change, |change| self.pass_gate(change))
     }
 
     /// Asks other groups what the gate of the caller's export must know.
-    async fn pass_gate(&self, change: Change) -> Result<ChangeReply, Status> {
+    async fn pass_gate(&self, change: Change) -> Result<ChangeReply> {
         let requester = change.1.requester.clone();
         self.server.reach.until_decided(requester.as_deref(), change, |change| self.send(change)).await
     }
 
-    fn send(&self, (kind, client): Change) -> impl Future<Output = Result<ChangeReply, Status>> {
+    fn send(&self, (kind, client): Change) -> impl Future<Output = Result<ChangeReply>> {
         self.handle.change(kind, client, self.open).err_into()
     }
 }
 
 impl Metadata for Service {
-    async fn open_session(
-        &self,
-        call: Call,
-        request: OpenSessionRequest,
-    ) -> Result<OpenSessionReply, Status> {
+    async fn open_session(&self, call: Call, request: OpenSessionRequest) -> Result<OpenSessionReply> {
         let (mut nonce, requester) = (convert::nonce("nonce", &request.nonce)?, requester(&call, None)?);
         if let Some(requester) = &requester {
             self.admit(&call, requester).await?;
@@ -272,7 +268,7 @@ impl Metadata for Service {
         }
     }
 
-    async fn keep_alive(&self, call: Call, request: KeepAliveRequest) -> Result<KeepAliveReply, Status> {
+    async fn keep_alive(&self, call: Call, request: KeepAliveRequest) -> Result<KeepAliveReply> {
         let session = convert::session("session", request.session)?;
         let requester = requester(&call, None)?;
         let group = self.server.sessions.in_group(request.group, session).await?;
@@ -296,11 +292,7 @@ impl Metadata for Service {
         }
     }
 
-    async fn close_session(
-        &self,
-        call: Call,
-        request: CloseSessionRequest,
-    ) -> Result<CloseSessionReply, Status> {
+    async fn close_session(&self, call: Call, request: CloseSessionRequest) -> Result<CloseSessionReply> {
         let session = convert::session("session", request.session)?;
         let client = ClientState { requester: requester(&call, None)?, ..ClientState::default() };
         let (_, group) = self.server.named_group(request.group)?;
@@ -310,7 +302,7 @@ impl Metadata for Service {
         }
     }
 
-    async fn mutate(&self, call: Call, request: MutateRequest) -> Result<MutateReply, Status> {
+    async fn mutate(&self, call: Call, request: MutateRequest) -> Result<MutateReply> {
         let op = Op::try_from(convert::required("op", request.op)?)?;
         self.count_load(op.slot(), SlotUse::Change);
         let requester = requester(&call, request.proofs.as_ref())?;
@@ -377,7 +369,7 @@ impl Metadata for Service {
         Ok(reply)
     }
 
-    async fn find_answer(&self, call: Call, request: FindAnswerRequest) -> Result<FindAnswerReply, Status> {
+    async fn find_answer(&self, call: Call, request: FindAnswerRequest) -> Result<FindAnswerReply> {
         let session = convert::session("session", request.session)?;
         let requester = requester(&call, None)?;
         let (_, group) = self.server.named_group(request.group)?;
@@ -391,7 +383,7 @@ impl Metadata for Service {
         })
     }
 
-    async fn query(&self, call: Call, request: QueryRequest) -> Result<QueryReply, Status> {
+    async fn query(&self, call: Call, request: QueryRequest) -> Result<QueryReply> {
         let query = Query::try_from(convert::required("query", request.query)?)?;
         let session = convert::session("session", request.session)?;
         let caller = convert::caller("caller", request.caller)?;
@@ -435,7 +427,7 @@ impl Metadata for Service {
         }
     }
 
-    async fn hold(&self, call: Call, mut request: HoldRequest) -> Result<HoldReply, Status> {
+    async fn hold(&self, call: Call, mut request: HoldRequest) -> Result<HoldReply> {
         let session = convert::session("session", request.session)?;
         let number = convert::count("number", request.number)?;
         let update = OpenUpdate { session, number, low_water: request.low_water };
@@ -468,11 +460,7 @@ impl Metadata for Service {
         self.update_holds(&call, &request, session, read).await
     }
 
-    async fn wait_for_lock(
-        &self,
-        call: Call,
-        request: WaitForLockRequest,
-    ) -> Result<WaitForLockReply, Status> {
+    async fn wait_for_lock(&self, call: Call, request: WaitForLockRequest) -> Result<WaitForLockReply> {
         let session = convert::session("session", request.session)?;
         let inode = convert::inode("inode", request.inode)?;
         let lock = convert::required("lock", request.lock)?.try_into()?;
@@ -490,7 +478,7 @@ impl Metadata for Service {
         }
     }
 
-    async fn recalls(&self, call: Call, request: RecallsRequest) -> Result<RecallsReply, Status> {
+    async fn recalls(&self, call: Call, request: RecallsRequest) -> Result<RecallsReply> {
         let session = convert::session("session", request.session)?;
         let since = request.claims_since.into_iter().chain(std::iter::repeat(u64::MAX));
         let claims = convert::inodes("claims", request.claims)?.into_iter().zip(since).collect();

@@ -5,6 +5,7 @@ pub(crate) mod raft;
 pub(crate) mod rejoin;
 pub(crate) mod supervisor;
 
+use crate::Result;
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::sync::Mutex;
 use mooseng_meta_service::FileServiceHandle;
@@ -70,7 +71,7 @@ impl ReplicaTable {
     }
 
     /// Returns the group's handle if its replica is serving.
-    pub(super) fn serving(&self, group: GroupId) -> Result<FileServiceHandle, Status> {
+    pub(super) fn serving(&self, group: GroupId) -> Result<FileServiceHandle> {
         let unavailable = |why| Err(Status::unavailable(why));
         match self.get(group) {
             Some(HostedReplica::Serving(handle)) => Ok(handle),

@@ -3,6 +3,7 @@
 //! Any replica of the root group is a valid source, however far it lags: a session that has ended never returns, and a
 //! group refuses a registration from a state older than one by which it has ended sessions.
 
+use crate::Result;
 use crate::chunk_servers::leads;
 use crate::groups::{Leader, Leaders, Proto, Question, question};
 use crate::namespace::{REPLACED, unknown_session};
@@ -83,7 +84,7 @@ impl Sessions {
     }
 
     /// Could any group still serve a session that the root group did not have a moment ago?
-    pub(crate) async fn lingers(&self, session: SessionId) -> Result<bool, Status> {
+    pub(crate) async fn lingers(&self, session: SessionId) -> Result<bool> {
         let (_, _, root) = self.leading().await?;
         if find(&root, &[session.0]).ended.is_empty() {
             return Ok(root.sessions.contains(session));
@@ -94,7 +95,7 @@ impl Sessions {
     pub(super) async fn find_sessions_here(
         &self,
         request: &FindSessionsRequest,
-    ) -> Result<FindSessionsReply, Status> {
+    ) -> Result<FindSessionsReply> {
         if request.sessions.len() > SESSIONS_MAX {
             return Err(Status::invalid(format!("sessions: more than {SESSIONS_MAX}")));
         }
@@ -123,7 +124,7 @@ impl Sessions {
     }
 
     /// Like [`Self::with_session`], for the group that a request names.
-    pub(crate) async fn in_group(&self, named: u64, session: SessionId) -> Result<FileServiceHandle, Status> {
+    pub(crate) async fn in_group(&self, named: u64, session: SessionId) -> Result<FileServiceHandle> {
         self.with_session(self.named_group(named)?, session).await
     }
 
@@ -132,19 +133,14 @@ impl Sessions {
         &self,
         (group, handle): (GroupId, FileServiceHandle),
         session: SessionId,
-    ) -> Result<FileServiceHandle, Status> {
+    ) -> Result<FileServiceHandle> {
         if group != GroupId::ROOT && !self.tables(group).registered.lock().contains(&session) {
             Box::pin(self.register(group, &handle, session)).await?;
         }
         Ok(handle)
     }
 
-    async fn register(
-        &self,
-        group: GroupId,
-        handle: &FileServiceHandle,
-        session: SessionId,
-    ) -> Result<(), Status> {
+    async fn register(&self, group: GroupId, handle: &FileServiceHandle, session: SessionId) -> Result<()> {
         let (view, state) = handle.copy().await?;
         if !leads(&view) {
             return Err(self.redirect(&view));
@@ -197,7 +193,7 @@ impl Sessions {
     }
 }
 
-async fn log_registration(handle: &FileServiceHandle, command: GroupCommand) -> Result<(), Status> {
+async fn log_registration(handle: &FileServiceHandle, command: GroupCommand) -> Result<()> {
     match handle.propose(CommandKind::Groups(command)).await {
         Ok((Reply::Done, _)) => Ok(()),
         // Other sessions have ended meanwhile, or must end first.
@@ -212,7 +208,7 @@ question!(80 => ListSessions { after: u64, last: u64 } -> Vec<Proto<SessionStatu
 
 /// Lists a group's sessions in the range of one page of the root group.
 impl Question for ListSessions {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         let (mut sessions, mut after) = (Vec::new(), self.after);
         while after < self.last {
             let page = leader.handle.list_sessions(SessionId(after)).await?;
@@ -227,7 +223,7 @@ question!(81 => EndSession { session: SessionId, map_index: u64 } -> bool);
 
 /// Begins to end a session that the root group had ended by `map_index`. False once it is gone and cannot return.
 impl Question for EndSession {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         leader.refuse_root()?;
         let Self { session, map_index } = self;
         let Leader { handle, mut state, .. } = leader;

@@ -3,6 +3,7 @@
 mod source;
 mod target;
 
+use crate::Result;
 use crate::groups::{Leader, Leaders, Proto, Question, question};
 use crate::sessions::Sessions;
 use futures::channel::oneshot;
@@ -51,8 +52,8 @@ pub(super) async fn resume_moves(moves: SlotMovesService) {
 /// Runs moves in a task of their own. A caller that gives up must not prolong their pause.
 async fn detached<T: Send + 'static>(
     env: &Env,
-    moves: impl Future<Output = Result<T, Status>> + Send + 'static,
-) -> Result<T, Status> {
+    moves: impl Future<Output = Result<T>> + Send + 'static,
+) -> Result<T> {
     let (sender, receiver) = oneshot::channel();
     env.spawn("slots moved", async move { drop(sender.send(moves.await)) });
     receiver.await.unwrap_or_else(|_| Err(Status::not_leader(None)))
@@ -64,7 +65,7 @@ question!(90 => Give { order: Proto<GiveSlots> } -> u32);
 impl Question for Give {
     const TIMEOUT: Duration = Duration::from_secs(60);
 
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         let Leader { leaders, state, .. } = leader;
         let sessions = Sessions { leaders: leaders.clone() };
         let mover = SlotMovesService { leaders: leaders.clone(), sessions };
@@ -73,7 +74,7 @@ impl Question for Give {
 }
 
 impl SlotMovesService {
-    async fn give_slots(&self, state: State, order: GiveSlots) -> Result<u32, Status> {
+    async fn give_slots(&self, state: State, order: GiveSlots) -> Result<u32> {
         let source = state.layout.group();
         let weigh = |slot| {
             (
@@ -107,7 +108,7 @@ impl SlotMovesService {
         Ok(moved)
     }
 
-    async fn move_wanted(&self, request: MoveSlotsRequest) -> Result<MoveSlotsReply, Status> {
+    async fn move_wanted(&self, request: MoveSlotsRequest) -> Result<MoveSlotsReply> {
         let (source, target) = (GroupId(request.source), GroupId(request.target));
         let wanted =
             request.slots.iter().take(SLOTS_WITH_VOLUMES.into()).map(|slot| convert::slot("slots", *slot));
@@ -146,12 +147,12 @@ pub(crate) struct SlotMovesService {
 }
 
 impl SlotMoves for SlotMovesService {
-    async fn move_slots(&self, _: Call, request: MoveSlotsRequest) -> Result<MoveSlotsReply, Status> {
+    async fn move_slots(&self, _: Call, request: MoveSlotsRequest) -> Result<MoveSlotsReply> {
         let mover = self.clone();
         detached(&self.env, async move { Box::pin(mover.move_wanted(request)).await }).await
     }
 
-    async fn balance(&self, _: Call, request: SlotBalanceRequest) -> Result<SlotBalanceReply, Status> {
+    async fn balance(&self, _: Call, request: SlotBalanceRequest) -> Result<SlotBalanceReply> {
         let (handle, _, root) = self.confirmed(GroupId::ROOT).await?;
         if let Some(is_on) = request.on {
             handle.propose(SlotCommand::SetBalancing(is_on).into()).await?;
@@ -163,7 +164,7 @@ impl SlotMoves for SlotMovesService {
         Ok(SlotBalanceReply { on: request.on.unwrap_or(root.moves.is_balancing()), groups: groups.collect() })
     }
 
-    async fn transfer(&self, _: Call, request: SlotTransferRequest) -> Result<SlotTransferReply, Status> {
+    async fn transfer(&self, _: Call, request: SlotTransferRequest) -> Result<SlotTransferReply> {
         self.check_generation(request.generation)?;
         Box::pin(self.take_transfer(&request)).await
     }

@@ -6,12 +6,12 @@ mod references;
 pub(crate) use holdings::ListHoldings;
 pub(crate) use references::FindReferences;
 
-use crate::Service;
+use crate::{Result, Service};
 use mooseng_core::env::timeout;
 use mooseng_net::proto::support::{
     ListDiagnosticsReply, ListDiagnosticsRequest, ReadDiagnosticReply, ReadDiagnosticRequest, Support,
 };
-use mooseng_net::rpc::{Call, Status};
+use mooseng_net::rpc::Call;
 use std::time::Duration;
 
 /// A server whose replica hangs must still list its logs.
@@ -22,7 +22,7 @@ impl Support for Service {
         &self,
         call: Call,
         request: ListDiagnosticsRequest,
-    ) -> Result<ListDiagnosticsReply, Status> {
+    ) -> Result<ListDiagnosticsReply> {
         let server = &self.server;
         let mut reply = server.config.process.diagnostics.list_diagnostics(call, request).await?;
         if let Ok(group) = server.group()
@@ -37,7 +37,7 @@ impl Support for Service {
         &self,
         call: Call,
         request: ReadDiagnosticRequest,
-    ) -> Result<ReadDiagnosticReply, Status> {
+    ) -> Result<ReadDiagnosticReply> {
         self.server.config.process.diagnostics.read_diagnostic(call, request).await
     }
 }

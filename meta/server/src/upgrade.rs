@@ -8,6 +8,7 @@ pub(crate) use survey::{Survey, group_survey};
 pub use survey::{survey_answer, survey_question};
 
 use super::chunk_servers::{addresses, leads};
+use crate::Result;
 use crate::chunk_servers::Follow;
 use crate::groups::Leaders;
 use crate::health::Health;
@@ -84,11 +85,7 @@ pub(crate) struct UpgradeService {
 }
 
 impl Process for UpgradeService {
-    async fn describe_process(
-        &self,
-        _: Call,
-        request: DescribeProcessRequest,
-    ) -> Result<ProcessReport, Status> {
+    async fn describe_process(&self, _: Call, request: DescribeProcessRequest) -> Result<ProcessReport> {
         let mut report = self.config.process.describe(request, self.now())?;
         report.incarnation = self.state.incarnation;
         for group in self.replicas.groups() {
@@ -103,11 +100,7 @@ impl Process for UpgradeService {
         Ok(report)
     }
 
-    async fn permit_restart(
-        &self,
-        _: Call,
-        request: PermitRestartRequest,
-    ) -> Result<PermitRestartReply, Status> {
+    async fn permit_restart(&self, _: Call, request: PermitRestartRequest) -> Result<PermitRestartReply> {
         // This server may have been elected since the survey.
         let must_hand_over = |view: GroupView| leads(&view) && view.answer.members.voters().len() > 1;
         for group in self.replicas.groups() {
@@ -121,14 +114,14 @@ impl Process for UpgradeService {
 }
 
 impl Upgrade for UpgradeService {
-    async fn upgrade_status(&self, _: Call, _: UpgradeStatusRequest) -> Result<UpgradeStatusReply, Status> {
+    async fn upgrade_status(&self, _: Call, _: UpgradeStatusRequest) -> Result<UpgradeStatusReply> {
         let (survey, _) = self.survey(None, SURVEY_TIMEOUT).await?;
         let obstacle = self.state.obstacle.lock().clone();
         let (level, leader) = (survey.level.get().into(), survey.leader.0);
         Ok(UpgradeStatusReply { level, leader, servers: survey.servers, obstacle })
     }
 
-    async fn finish_upgrade(&self, _: Call, _: FinishUpgradeRequest) -> Result<FinishUpgradeReply, Status> {
+    async fn finish_upgrade(&self, _: Call, _: FinishUpgradeRequest) -> Result<FinishUpgradeReply> {
         let deciding = self.state.deciding.lock().await;
         let (survey, _) = self.survey(None, SURVEY_TIMEOUT).await?;
         let (level, refusal) = match survey.level_to_reach() {
@@ -154,7 +147,7 @@ impl Upgrade for UpgradeService {
         Ok(FinishUpgradeReply { level: level.get().into(), raised, build, refusal })
     }
 
-    async fn ask_restart(&self, _: Call, _: AskRestartRequest) -> Result<AskRestartReply, Status> {
+    async fn ask_restart(&self, _: Call, _: AskRestartRequest) -> Result<AskRestartReply> {
         self.leading().await?;
         if !self.state.is_permitting.swap(true, Ordering::Relaxed) {
             self.env.spawn("permit restarts", restarts::run(self.clone()));

@@ -4,11 +4,11 @@ mod entering;
 
 pub(crate) use entering::Ascend;
 
-use crate::Service;
 use crate::exports::{Reach, requester};
 use crate::groups::Leaders;
 use crate::sessions::Sessions;
 use crate::volumes::VolumeSafety;
+use crate::{Result, Service};
 use entering::User;
 use mooseng_core::env::sleep;
 use mooseng_core::export::{Export, Operation, Operations};
@@ -65,7 +65,7 @@ pub(crate) struct ViewReader {
 
 impl ViewReader {
     /// The state of a group that this server leads. Fails unless the session is the caller's, so each mount has a gate.
-    async fn state_for(&self, group: GroupId, source: Source<'_>) -> Result<State, Status> {
+    async fn state_for(&self, group: GroupId, source: Source<'_>) -> Result<State> {
         let (.., state) = self.confirmed(group).await?;
         if state.sessions.contains(source.session)
             && (source.requester.is_none() || source.gate(&state).is_some())
@@ -76,12 +76,7 @@ impl ViewReader {
     }
 
     /// A state with all that was removed before the call, also by transactions of other groups.
-    async fn state_to_read(
-        &self,
-        group: GroupId,
-        source: Source<'_>,
-        asked: &ViewQuery,
-    ) -> Result<State, Status> {
+    async fn state_to_read(&self, group: GroupId, source: Source<'_>, asked: &ViewQuery) -> Result<State> {
         let slot = asked.query.slot();
         let mut state = self.state_for(group, source).await?;
         let awaited = intents_met(&state, &Query::GetAttr { inode: asked.query.inode() });
@@ -107,7 +102,7 @@ impl ViewReader {
         state: &State,
         inode: InodeId,
         number: SnapshotNumber,
-    ) -> Result<Option<Snapshot>, Status> {
+    ) -> Result<Option<Snapshot>> {
         let has_begun = [None, inode.volume()]
             .into_iter()
             .any(|scope| number <= state.undo.snapshot_numbers(scope).current);
@@ -128,7 +123,7 @@ impl ViewReader {
         group: GroupId,
         source: Source<'_>,
         mut asked: ViewQuery,
-    ) -> Result<(Result<ViewAnswer, Separation>, u64), Status> {
+    ) -> Result<(Result<ViewAnswer, Separation>, u64)> {
         let state = self.state_to_read(group, source, &asked).await?;
         let inode = asked.query.inode();
         if let View::Snapshot(number) = asked.view {
@@ -181,7 +176,7 @@ fn candidates(
 }
 
 impl Views for Service {
-    async fn query_view(&self, call: Call, request: QueryViewRequest) -> Result<QueryViewReply, Status> {
+    async fn query_view(&self, call: Call, request: QueryViewRequest) -> Result<QueryViewReply> {
         let server = &self.server;
         let view = convert::view("view", request.view)?;
         if view == View::Live {
@@ -229,7 +224,7 @@ impl Views for Service {
         &self,
         call: Call,
         request: LastEarlyPurgeRequest,
-    ) -> Result<LastEarlyPurgeReply, Status> {
+    ) -> Result<LastEarlyPurgeReply> {
         let requester = requester(&call, None)?;
         let session = convert::session("session", request.session)?;
         let source = Source { session, requester: requester.as_deref() };
@@ -238,11 +233,7 @@ impl Views for Service {
         Ok(LastEarlyPurgeReply { time: state.trash.early_purge().map(|purge| purge.time.0) })
     }
 
-    async fn snapshots_of(
-        &self,
-        call: Call,
-        request: SnapshotsOfRequest,
-    ) -> Result<SnapshotsOfReply, Status> {
+    async fn snapshots_of(&self, call: Call, request: SnapshotsOfRequest) -> Result<SnapshotsOfReply> {
         let directory = convert::inode("directory", request.directory)?;
         let caller = convert::caller("caller", request.caller)?;
         let requester = requester(&call, None)?;

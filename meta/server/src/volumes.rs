@@ -12,7 +12,7 @@ pub(crate) use images::VolumeImages;
 pub(crate) use snapshots::RaiseVolume;
 
 use crate::exports::requester;
-use crate::{MetaServer, Service};
+use crate::{MetaServer, Result, Service};
 use bytes::Bytes;
 use mooseng_core::codec::Field;
 use mooseng_core::env::{Body, timeout};
@@ -43,12 +43,12 @@ use std::time::Duration;
 const PROPOSALS_MAX: usize = 16;
 const BUSY: VolumeReply = VolumeReply::Failed(VolumeError::Busy);
 
-fn volume_id(number: u32) -> Result<VolumeId, Status> {
+fn volume_id(number: u32) -> Result<VolumeId> {
     let volume = u16::try_from(number).ok().and_then(VolumeId::new);
     volume.ok_or_else(|| Status::invalid("volume: must be 1 to 4095"))
 }
 
-fn decode<T: Field>(body: &[u8]) -> Result<T, Status> {
+fn decode<T: Field>(body: &[u8]) -> Result<T> {
     T::from_bytes(body).map_err(|field| Status::invalid(format!("body: invalid {field}")))
 }
 
@@ -84,7 +84,7 @@ impl Volumes for Service {
         call: Call,
         target: VolumeTarget,
         body: Bytes,
-    ) -> Result<(VolumeProofs, Body), Status> {
+    ) -> Result<(VolumeProofs, Body)> {
         let volume = volume_id(target.volume)?;
         let request = decode(&body)?;
         let (group, handle) = self.server.named_group(target.group)?;
@@ -108,13 +108,13 @@ impl Volumes for Service {
         Ok((VolumeProofs { proofs }, Body::Bytes(reply.to_bytes())))
     }
 
-    async fn federate(&self, call: Call, _: BodyOnly, body: Bytes) -> Result<(BodyOnly, Body), Status> {
+    async fn federate(&self, call: Call, _: BodyOnly, body: Bytes) -> Result<(BodyOnly, Body)> {
         let caller = call.claims()?.principal.clone();
         let reply = self.server.federate(&caller, decode(&body)?).await?;
         Ok((BodyOnly {}, Body::Bytes(reply.to_bytes())))
     }
 
-    async fn describe_region(&self, call: Call, _: BodyOnly, _: Bytes) -> Result<(BodyOnly, Body), Status> {
+    async fn describe_region(&self, call: Call, _: BodyOnly, _: Bytes) -> Result<(BodyOnly, Body)> {
         let role = call.claims()?.principal.role();
         Ok((BodyOnly {}, Body::Bytes(self.server.describe_region(role).await?.to_bytes())))
     }
@@ -131,7 +131,7 @@ struct CalledVolume<'a> {
 }
 
 impl CalledVolume<'_> {
-    async fn serve(&self, request: VolumeRequest, session: u64) -> Result<VolumeReply, Status> {
+    async fn serve(&self, request: VolumeRequest, session: u64) -> Result<VolumeReply> {
         match request {
             VolumeRequest::Command(VolumeCommand::Member(MemberCommand::Vote(ballot)))
                 if ballot.is_pre_vote =>
@@ -168,16 +168,16 @@ impl CalledVolume<'_> {
         }
     }
 
-    async fn watch(&self, token: u64) -> Result<VolumeReply, Status> {
+    async fn watch(&self, token: u64) -> Result<VolumeReply> {
         Ok(self.handle.call_volume(self.volume, |reply| VolumeCall::Watch { token, reply }).await?)
     }
 
-    async fn progress(&self, heard: Option<Box<Progress>>) -> Result<VolumeReply, Status> {
+    async fn progress(&self, heard: Option<Box<Progress>>) -> Result<VolumeReply> {
         Ok(self.handle.call_volume(self.volume, |reply| VolumeCall::Progress { heard, reply }).await?)
     }
 
     /// The leader's state. Fails unless the group has the volume.
-    async fn confirmed_state(&self) -> Result<State, Status> {
+    async fn confirmed_state(&self) -> Result<State> {
         let (_, _, state) = self.server.confirmed(self.group).await?;
         let slot = self.volume.slot();
         if state.layout.owns_slot(slot) {
@@ -188,7 +188,7 @@ impl CalledVolume<'_> {
     }
 
     /// Asks a copy of the member. A candidate that cannot win repeats this without end, so it takes no log entry.
-    async fn pre_vote(&self, ballot: Ballot) -> Result<VolumeReply, Status> {
+    async fn pre_vote(&self, ballot: Ballot) -> Result<VolumeReply> {
         let state = self.confirmed_state().await?;
         let Some(mut member) = state.volume_member(self.volume) else {
             return Ok(VolumeReply::Failed(VolumeError::Unknown));
@@ -201,7 +201,7 @@ impl CalledVolume<'_> {
         }
     }
 
-    async fn propose(&self, session: SessionId, command: VolumeCommand) -> Result<VolumeReply, Status> {
+    async fn propose(&self, session: SessionId, command: VolumeCommand) -> Result<VolumeReply> {
         if !may_propose(&command, self.requester.is_none()) {
             return Err(Status::new(Code::Denied, "command: this role may not propose it"));
         }

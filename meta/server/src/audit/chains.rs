@@ -1,6 +1,6 @@
 //! The `AuditChains` service, by which metaloggers leave hashes of their event files in the root group.
 
-use crate::Service;
+use crate::{Result, Service};
 use mooseng_core::id::GroupId;
 use mooseng_meta_state::audit::{CHAINS_MAX, ChainReport, RoundHash};
 use mooseng_meta_state::command::{CommandKind, Reply};
@@ -11,11 +11,7 @@ use mooseng_net::proto::audit::{
 use mooseng_net::rpc::{Call, Status};
 
 impl AuditChains for Service {
-    async fn report_chain(
-        &self,
-        call: Call,
-        request: ReportChainRequest,
-    ) -> Result<ReportChainReply, Status> {
+    async fn report_chain(&self, call: Call, request: ReportChainRequest) -> Result<ReportChainReply> {
         let ChainMark { feed, position, hash, .. } = convert::required("mark", request.mark)?;
         let hash = hash[..].try_into().map_err(|_| Status::invalid("mark.hash: must have 32 bytes"))?;
         let report = ChainReport {
@@ -31,7 +27,7 @@ impl AuditChains for Service {
         }
     }
 
-    async fn list_chain(&self, call: Call, request: ListChainRequest) -> Result<ListChainReply, Status> {
+    async fn list_chain(&self, call: Call, request: ListChainRequest) -> Result<ListChainReply> {
         let (.., state) = self.server.confirmed(GroupId::ROOT).await?;
         let marks = state.audit.chain_marks().map(|(principal, mark)| ChainMark {
             principal: principal.to_owned(),

@@ -1,7 +1,7 @@
 //! Wraps all services of a server, and notes the calls that operators make and those that are denied.
 
 use super::note_of;
-use crate::MetaServer;
+use crate::{MetaServer, Result};
 use mooseng_core::codec::Field;
 use mooseng_core::identity::{Principal, Role, Roles};
 use mooseng_core::plant;
@@ -99,7 +99,7 @@ impl<H: Handler> Handler for Noting<H> {
             .note(AuditNote { error: status.message.clone(), ..note_of(call, NoteKind::Denied, name) });
     }
 
-    async fn handle(&self, method: u32, incoming: Incoming) -> Result<CallReply, Status> {
+    async fn handle(&self, method: u32, incoming: Incoming) -> Result<CallReply> {
         let call = incoming.call.clone();
         let mut note = plant!("operator-calls-unnoted", note_of_change(method, &incoming), None);
         if let Some(note) = &mut note {

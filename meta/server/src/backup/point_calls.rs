@@ -1,6 +1,7 @@
 //! The leaders' side of restore points. [`super::points`] makes these calls.
 
 use super::service::share;
+use crate::Result;
 use crate::backup::service::BackupService;
 use mooseng_core::id::GroupId;
 use mooseng_core::time::WallTime;
@@ -59,7 +60,7 @@ impl BackupService {
         }
     }
 
-    pub(super) async fn log_point(&self, request: ChangePointRequest) -> Result<ChangePointReply, Status> {
+    pub(super) async fn log_point(&self, request: ChangePointRequest) -> Result<ChangePointReply> {
         let root = self.group()?;
         let number = request.point;
         let step = match request.step() {

@@ -6,7 +6,7 @@
 
 use super::next_journal::NextJournal;
 use crate::groups::Leaders;
-use crate::{MetaServer, Service};
+use crate::{MetaServer, Result, Service};
 use futures::future::join;
 use futures::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::env::{Address, sleep};
@@ -35,11 +35,7 @@ const ASKED_MAX: usize = 32;
 const WITNESS_HOSTS_MIN: usize = 2;
 
 impl Recovery for Service {
-    async fn check_replica(
-        &self,
-        _: Call,
-        request: CheckReplicaRequest,
-    ) -> Result<CheckReplicaReply, Status> {
+    async fn check_replica(&self, _: Call, request: CheckReplicaRequest) -> Result<CheckReplicaReply> {
         let (_, state) = self.server.group()?.copy().await?;
         Ok(CheckReplicaReply { replaced: state.backups.is_replaced(ReplicaId(request.replica)) })
     }
@@ -47,7 +43,7 @@ impl Recovery for Service {
 
 impl Leaders {
     /// Refuses a server of another generation. Its groups, slot epochs and log indexes have another meaning.
-    pub(crate) fn check_generation(&self, generation: u64) -> Result<(), Status> {
+    pub(crate) fn check_generation(&self, generation: u64) -> Result<()> {
         if plant!("generations-hear-each-other", generation != self.known_groups.generation(), false) {
             return Err(Status::unavailable("the server is starting, or is of another generation"));
         }

@@ -3,7 +3,7 @@
 //! A tag proves that a leader has made the list, so a hostile chunk server can revoke nothing. Its key follows from the
 //! sealed key of the CA, which chunk servers never see.
 
-use crate::MetaServer;
+use crate::{MetaServer, Result};
 use bytes::Bytes;
 use mooseng_core::capability::{Key, PrincipalId};
 use mooseng_core::event::Event;
@@ -14,7 +14,7 @@ use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::exports::ExportCommand;
 use mooseng_meta_state::hosts::HostCommand;
 use mooseng_net::proto::cluster::{ExportRevocation, Revocations};
-use mooseng_net::rpc::{REVOKED_EXPORTS_MAX, Status};
+use mooseng_net::rpc::REVOKED_EXPORTS_MAX;
 
 fn keyed_hash(root: &State, principals: &[String]) -> Option<blake3::Hash> {
     let key = blake3::derive_key("mooseng revocations", &root.hosts.authority()?.sealed_key);
@@ -66,7 +66,7 @@ pub(super) fn undone_exports(root: &State, list: &Revocations) -> Vec<Principal>
 }
 
 impl MetaServer {
-    pub(crate) async fn revoke_again(&self, list: &Revocations) -> Result<(), Status> {
+    pub(crate) async fn revoke_again(&self, list: &Revocations) -> Result<()> {
         let (handle, view, root) = self.leading().await?;
         let voters = view.answer.members.voting_servers();
         for principal in undone(&root, list) {

@@ -2,6 +2,7 @@
 
 use super::images::{ImageReader, REPLACE_AFTER, SharedImage};
 use super::point_calls;
+use crate::Result;
 use crate::barrier::{Barrier, Purpose};
 use crate::chunk_servers::addresses;
 use crate::fsck::SLICES_MAX;
@@ -61,7 +62,7 @@ pub(crate) struct BackupService {
 }
 
 /// Begins a backup, and returns its log index.
-async fn begin(root: &FileServiceHandle) -> Result<u64, Status> {
+async fn begin(root: &FileServiceHandle) -> Result<u64> {
     let why = "too many backups were left unfinished; run `mooseng backup release`, and take a new one";
     match root.propose(CommandKind::Backup(BackupCommand::Begin)).await? {
         (Reply::Done, index) => Ok(index),
@@ -70,7 +71,7 @@ async fn begin(root: &FileServiceHandle) -> Result<u64, Status> {
 }
 
 /// Pauses a group, and returns its state.
-pub(crate) async fn pause(handle: &FileServiceHandle, backup: Option<u64>) -> Result<State, Status> {
+pub(crate) async fn pause(handle: &FileServiceHandle, backup: Option<u64>) -> Result<State> {
     handle.propose(CommandKind::Groups(GroupCommand::Barrier { backup })).await?;
     let (_, state) = handle.copy().await?;
     if backup.is_some_and(|backup| !state.is_held_by(backup)) {
@@ -113,7 +114,7 @@ impl BackupService {
         &self,
         request: OpenImageRequest,
         barrier: Option<BarrierRequest>,
-    ) -> Result<OpenImageReply, Status> {
+    ) -> Result<OpenImageReply> {
         let Leaders { env, config, identity, .. } = &*self.leaders;
         let (group, _) = self.named_group(request.group)?;
         let (handle, view, state) = self.confirmed(group).await?;
@@ -161,7 +162,7 @@ impl BackupService {
     }
 }
 
-fn check_hold(call: &Call, holds: bool) -> Result<(), Status> {
+fn check_hold(call: &Call, holds: bool) -> Result<()> {
     if holds && is_metalogger(call) {
         return Err(Status::new(Code::Denied, "hold: only an operator's backup holds its data"));
     }
@@ -173,13 +174,13 @@ fn is_metalogger(call: &Call) -> bool {
 }
 
 impl Backup for BackupService {
-    async fn open_image(&self, call: Call, request: OpenImageRequest) -> Result<OpenImageReply, Status> {
+    async fn open_image(&self, call: Call, request: OpenImageRequest) -> Result<OpenImageReply> {
         check_hold(&call, request.hold)?;
         self.open(request, None).await
     }
 
     /// Runs the barrier in a task of its own, which goes on if the caller dies. One barrier runs at a time.
-    async fn run_barrier(&self, call: Call, request: BarrierRequest) -> Result<BarrierReply, Status> {
+    async fn run_barrier(&self, call: Call, request: BarrierRequest) -> Result<BarrierReply> {
         check_hold(&call, request.image != 0 && request.backup.is_some())?;
         if request.image == 0 && !is_metalogger(&call) {
             return Err(Status::invalid("image: name the number of an open image"));
@@ -209,7 +210,7 @@ impl Backup for BackupService {
         })
     }
 
-    async fn read_image(&self, _: Call, request: ReadImageRequest) -> Result<(ReadImageReply, Body), Status> {
+    async fn read_image(&self, _: Call, request: ReadImageRequest) -> Result<(ReadImageReply, Body)> {
         let group = if request.group == 0 { GroupId::ROOT } else { self.named_group(request.group)?.0 };
         let (env, tables) = (&self.env, self.tables(group));
         let reader = tables.images.lock().get(request.image, env.clock().now());
@@ -231,11 +232,7 @@ impl Backup for BackupService {
         Ok((ReadImageReply { last }, Body::Bytes(chunk)))
     }
 
-    async fn change_backup(
-        &self,
-        _: Call,
-        request: ChangeBackupRequest,
-    ) -> Result<ChangeBackupReply, Status> {
+    async fn change_backup(&self, _: Call, request: ChangeBackupRequest) -> Result<ChangeBackupReply> {
         let index = request.index;
         let command = match request.step() {
             BackupStep::Confirm => BackupCommand::Confirm { index },
@@ -251,20 +248,16 @@ impl Backup for BackupService {
         Ok(ChangeBackupReply { done: reply == Reply::Done })
     }
 
-    async fn mark_point(&self, _: Call, request: MarkPointRequest) -> Result<PointMark, Status> {
+    async fn mark_point(&self, _: Call, request: MarkPointRequest) -> Result<PointMark> {
         // This asks no quorum, so a quiescent group stays quiescent.
         Ok(self.mark(&self.led_state(convert::group(request.group)).await?))
     }
 
-    async fn change_point(&self, _: Call, request: ChangePointRequest) -> Result<ChangePointReply, Status> {
+    async fn change_point(&self, _: Call, request: ChangePointRequest) -> Result<ChangePointReply> {
         self.log_point(request).await
     }
 
-    async fn locate_slices(
-        &self,
-        _: Call,
-        request: LocateSlicesRequest,
-    ) -> Result<LocateSlicesReply, Status> {
+    async fn locate_slices(&self, _: Call, request: LocateSlicesRequest) -> Result<LocateSlicesReply> {
         if request.slices.len() > SLICES_MAX {
             return Err(Status::invalid(format!("slices: at most {SLICES_MAX} at once")));
         }

@@ -2,6 +2,7 @@
 //! addresses, racks, labels, modes and keys, orders to rebalance and the format level go into each group's log. Their heartbeats
 //! and reports of damage go into its leader's registry.
 
+use crate::Result;
 use crate::groups::{CALL_TIMEOUT, FULL_QUEUE_PAUSE, Leader, Leaders, Leadership, Question, question};
 use mooseng_core::env::sleep;
 use mooseng_core::id::{GroupId, PartId, ServerId};
@@ -210,7 +211,7 @@ impl Leaders {
     pub(crate) async fn list_heartbeats(
         &self,
         request: ListHeartbeatsRequest,
-    ) -> Result<ListHeartbeatsReply, Status> {
+    ) -> Result<ListHeartbeatsReply> {
         let (_, view, root) = self.confirmed(GroupId::ROOT).await?;
         let tables = self.tables(GroupId::ROOT);
         let mut reply = self.with_registry(|registry| {
@@ -255,7 +256,7 @@ impl Leaders {
     }
 
     /// Updates a group that this server leads from the root group. Without a reply, it keeps what it knows.
-    pub(crate) async fn follow_root(&self, group: GroupId) -> Result<(), Status> {
+    pub(crate) async fn follow_root(&self, group: GroupId) -> Result<()> {
         let (handle, tables) = (self.replicas.serving(group)?, self.tables(group));
         // An older reply must not undo a newer one.
         let _alone = tables.changing_modes.lock().await;
@@ -302,7 +303,7 @@ question!(10 => Follow -> ());
 impl Question for Follow {
     const LEADERSHIP: Leadership = Leadership::Informed;
 
-    async fn answer(self, _: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, _: Leader<'_>) -> Result<Self::Answer> {
         Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! The `Drain` service: drains, maintains and retires chunk servers. The root group logs each order, and the call
 //! returns when the other groups have copied it.
 
+use crate::Result;
 use crate::chunk_servers::Follow;
 use crate::groups::{Leader, Leaders, Leadership, Proto, Question, SCAN_TIMEOUT, Share, question};
 use crate::health::CheckStop;
@@ -75,7 +76,7 @@ fn still_needed(ServerId(number): ServerId, why: StillNeeded) -> Status {
 
 impl DrainService {
     /// Returns the change's index in the root group's log.
-    pub(crate) async fn change_mode(&self, server: ServerId, change: ModeChange) -> Result<u64, Status> {
+    pub(crate) async fn change_mode(&self, server: ServerId, change: ModeChange) -> Result<u64> {
         let (reply, index) = self.group()?.propose(CommandKind::ServerMode { server, change }).await?;
         match reply {
             Reply::Done => self.ask_all(Follow).await.map(|_| index),
@@ -89,11 +90,7 @@ impl DrainService {
     }
 
     /// Retires a registered chunk server, or that of a host's disk. Succeeds if it is retired already.
-    pub(crate) async fn retire_chunk_server(
-        &self,
-        server: ServerId,
-        gives_up: GivesUp,
-    ) -> Result<(), Status> {
+    pub(crate) async fn retire_chunk_server(&self, server: ServerId, gives_up: GivesUp) -> Result<()> {
         let state = self.confirmed(GroupId::ROOT).await?.2;
         // This completes an earlier call, and names a silent group sooner than a check would.
         let followed = self.ask_all(Follow).await;
@@ -132,7 +129,7 @@ impl DrainService {
 
     /// The root group's log does not show the commits of other groups. So all groups refuse new parts on the server
     /// before any is checked. Then no slot gains one, wherever it moves. If this fails, maintenance ends the seal.
-    async fn seal_and_retire(&self, server: ServerId, gives_up: GivesUp) -> Result<(), Status> {
+    async fn seal_and_retire(&self, server: ServerId, gives_up: GivesUp) -> Result<()> {
         let tables = self.tables(GroupId::ROOT);
         let _alone = tables.changing_modes.lock().await;
         let since = self.change_mode(server, ModeChange::Seal { since: 0 }).await?;
@@ -145,7 +142,7 @@ impl DrainService {
         self.change_mode(server, ModeChange::Retire { checked }).await.map(drop)
     }
 
-    async fn check_retirement(&self, root: State, server: ServerId, gives_up: GivesUp) -> Result<(), Status> {
+    async fn check_retirement(&self, root: State, server: ServerId, gives_up: GivesUp) -> Result<()> {
         let require_no_parts = |parts| match parts {
             1.. if gives_up == GivesUp::Nothing => Err(still_needed(server, StillNeeded::Parts(parts))),
             _ => Ok(()),
@@ -158,7 +155,7 @@ impl DrainService {
     }
 
     /// Checks the server's slices in one group, a batch at a time. Returns how many parts it still has there.
-    async fn check_retirement_in(&self, state: State, server: ServerId) -> Result<u64, Status> {
+    async fn check_retirement_in(&self, state: State, server: ServerId) -> Result<u64> {
         let registry = self.tables(state.layout.group()).with_registry(|registry| registry.clone());
         let now = self.now();
         let mut from = None;
@@ -232,13 +229,13 @@ impl DrainService {
 }
 
 impl drain::Drain for DrainService {
-    async fn set_drain(&self, _: Call, request: SetDrainRequest) -> Result<SetDrainReply, Status> {
+    async fn set_drain(&self, _: Call, request: SetDrainRequest) -> Result<SetDrainReply> {
         let server = ServerId(convert::count("server", request.server)?);
         self.change_mode(server, ModeChange::Drain(convert::drain("mode", request.mode)?)).await?;
         Ok(SetDrainReply {})
     }
 
-    async fn set_labels(&self, _: Call, request: SetLabelsRequest) -> Result<SetLabelsReply, Status> {
+    async fn set_labels(&self, _: Call, request: SetLabelsRequest) -> Result<SetLabelsReply> {
         let server = ServerId(convert::count("server", request.server)?);
         let invalid = |why: String| Status::invalid(format!("labels: {why}"));
         let labels = request.labels.parse::<Labels>().map_err(|error| invalid(error.to_string()))?;
@@ -255,11 +252,7 @@ impl drain::Drain for DrainService {
         Ok(SetLabelsReply {})
     }
 
-    async fn set_maintenance(
-        &self,
-        _: Call,
-        request: SetMaintenanceRequest,
-    ) -> Result<SetMaintenanceReply, Status> {
+    async fn set_maintenance(&self, _: Call, request: SetMaintenanceRequest) -> Result<SetMaintenanceReply> {
         let (server, duration_ms) =
             (ServerId(convert::count("server", request.server)?), request.duration_ms);
         if duration_ms > MAINTENANCE_MS_MAX {
@@ -269,7 +262,7 @@ impl drain::Drain for DrainService {
         Ok(SetMaintenanceReply {})
     }
 
-    async fn check_stop(&self, _: Call, request: CheckStopRequest) -> Result<CheckStopReply, Status> {
+    async fn check_stop(&self, _: Call, request: CheckStopRequest) -> Result<CheckStopReply> {
         let root = Leader::confirmed(&self.leaders, GroupId::ROOT).await?;
         let question = || CheckStop { request: Proto(request.clone()) };
         let mut classes = root.ask(root.group, question()).await?.value;
@@ -281,14 +274,14 @@ impl drain::Drain for DrainService {
         &self,
         _: Call,
         request: RetireChunkServerRequest,
-    ) -> Result<RetireChunkServerReply, Status> {
+    ) -> Result<RetireChunkServerReply> {
         let server = ServerId(convert::count("server", request.server)?);
         let gives_up = if request.force { GivesUp::Data } else { GivesUp::Redundancy };
         self.retire_chunk_server(server, gives_up).await?;
         Ok(RetireChunkServerReply {})
     }
 
-    async fn find_damage(&self, _: Call, request: FindDamageRequest) -> Result<FindDamageReply, Status> {
+    async fn find_damage(&self, _: Call, request: FindDamageRequest) -> Result<FindDamageReply> {
         if request.slices.len() > DAMAGE_SLICES_MAX {
             return Err(Status::invalid(format!("slices: at most {DAMAGE_SLICES_MAX} at once")));
         }
@@ -313,7 +306,7 @@ impl Question for CheckRetirement {
     const TIMEOUT: Duration = SCAN_TIMEOUT;
     const LEADERSHIP: Leadership = Leadership::Informed;
 
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         let drains = DrainService { leaders: leader.leaders.clone() };
         Ok(leader.share(drains.check_retirement_in(leader.state.clone(), self.disk).await?))
     }
@@ -325,7 +318,7 @@ question!(12 => FindDamage { slices: Vec<SliceId> } -> Proto<FindDamageReply>);
 impl Question for FindDamage {
     const LEADERSHIP: Leadership = Leadership::Informed;
 
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         let tables = leader.leaders.tables(leader.group);
         let mut parts = Vec::new();
         for info in self.slices.into_iter().filter_map(|slice| leader.state.data.slice(slice)) {

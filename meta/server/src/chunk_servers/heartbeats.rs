@@ -2,7 +2,7 @@
 
 use super::addresses;
 use crate::backup::revocations;
-use crate::{MetaServer, is_wildcard};
+use crate::{MetaServer, Result, is_wildcard};
 use mooseng_core::env::Address;
 use mooseng_core::id::{GroupId, PartId, ServerId};
 use mooseng_core::identity::Principal;
@@ -28,7 +28,7 @@ impl MetaServer {
     pub(crate) async fn register_chunk_server(
         &self,
         request: RegisterChunkServerRequest,
-    ) -> Result<RegisterChunkServerReply, Status> {
+    ) -> Result<RegisterChunkServerReply> {
         let server = ServerId(convert::count("server", request.server)?);
         if server.is_bucket() {
             return Err(Status::invalid("server: such numbers are for buckets; choose one below 2^52"));
@@ -76,7 +76,7 @@ impl MetaServer {
         handle: &FileServiceHandle,
         state: &State,
         request: &RegisterChunkServerRequest,
-    ) -> Result<(), Status> {
+    ) -> Result<()> {
         let server = ServerId(request.server);
         let process = ServerId(request.process);
         let kind = convert::required("kind", DiskKind::from_raw(request.kind))?;
@@ -123,7 +123,7 @@ impl MetaServer {
     pub(crate) async fn chunk_heartbeat(
         &self,
         request: ChunkHeartbeatRequest,
-    ) -> Result<ChunkHeartbeatReply, Status> {
+    ) -> Result<ChunkHeartbeatReply> {
         let process = ServerId(request.process);
         if request.disks.len() > DISKS_MAX {
             return Err(Status::invalid(format!("disks: more than {DISKS_MAX}")));
@@ -171,7 +171,7 @@ impl MetaServer {
 }
 
 /// Validates a report, and returns the parts that it names.
-fn damaged_parts(report: &DiskReport) -> Result<Vec<PartId>, Status> {
+fn damaged_parts(report: &DiskReport) -> Result<Vec<PartId>> {
     if report.damaged.len() > DAMAGED_MAX {
         return Err(Status::invalid(format!("damaged: more than {DAMAGED_MAX} parts")));
     }
@@ -241,7 +241,7 @@ fn chunk_settings(state: &State) -> Option<ChunkSettings> {
 }
 
 /// Sends a chunk server on to the other metadata servers, if it has followed the group that replaced this one.
-fn check_generation(state: &State, followed: u64) -> Result<(), Status> {
+fn check_generation(state: &State, followed: u64) -> Result<()> {
     if followed <= state.backups.generation() {
         return Ok(());
     }

@@ -2,6 +2,7 @@
 //!
 //! A group gets its copy of an export when it registers a session of it.
 
+use crate::Result;
 use crate::groups::{Leader, Leaders, Question, question, stay};
 use futures::future::try_join_all;
 use mooseng_core::capability::PrincipalId;
@@ -37,7 +38,7 @@ question!(20 => ClimbToRoot { export: Export, directory: InodeId } -> Climb);
 
 /// How far does the way from a directory to the root of an export lead in this group?
 impl Question for ClimbToRoot {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         Ok(Climb::through(&leader.state, &self.export, self.directory))
     }
 }
@@ -46,7 +47,7 @@ question!(21 => FindResidence { export: Export, residence: Residence } -> Reside
 
 /// Continues a [`Residence`] as far as this group can.
 impl Question for FindResidence {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         Ok(self.residence.advance(&leader.state, &self.export))
     }
 }
@@ -55,13 +56,13 @@ question!(22 => LookUp { directory: InodeId, name: Name } -> Option<InodeId>);
 
 /// The inode of a name, if that exists.
 impl Question for LookUp {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         self.find_in(&leader.state)
     }
 }
 
 impl LookUp {
-    fn find_in(&self, state: &State) -> Result<Option<InodeId>, Status> {
+    fn find_in(&self, state: &State) -> Result<Option<InodeId>> {
         if !state.layout.owns(self.directory) {
             return Err(changing());
         }
@@ -73,7 +74,7 @@ question!(23 => RevokeExport { id: PrincipalId, map_index: u64 } -> bool);
 
 /// The root group has revoked the export by `map_index`. Does this group still have a session of it?
 impl Question for RevokeExport {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         leader.refuse_root()?;
         let Self { id, map_index } = self;
         // A copy from an older state of the root group may be on its way.
@@ -94,12 +95,12 @@ pub(crate) struct Reach {
 
 impl Reach {
     /// Sends a request to a group. Repeats it until the gate knows enough of the other groups to decide.
-    pub(crate) async fn until_decided<R: Clone, T, F: Future<Output = Result<T, Status>>>(
+    pub(crate) async fn until_decided<R: Clone, T, F: Future<Output = Result<T>>>(
         &self,
         requester: Option<&Requester>,
         request: R,
         send: impl Fn(R) -> F,
-    ) -> Result<T, Status> {
+    ) -> Result<T> {
         let Some(requester) = requester.filter(|requester| !requester.is_worker) else {
             return send(request).await;
         };
@@ -125,7 +126,7 @@ impl Reach {
         Err(changing())
     }
 
-    async fn decide(&self, requester: &Requester, why: Undecided) -> Result<(), Status> {
+    async fn decide(&self, requester: &Requester, why: Undecided) -> Result<()> {
         match (why, requester.export()) {
             (Undecided::Border { directory, owner }, Some(export)) => {
                 let verdict = self.climb_from(&export, directory, owner).await?;
@@ -149,7 +150,7 @@ impl Reach {
         &self,
         export: &Export,
         mut residence: Residence,
-    ) -> Result<MoveTime, Status> {
+    ) -> Result<MoveTime> {
         let principal = PrincipalId::of(&export.principal);
         let known = self.reach_cache.lock().of(principal, self.now());
         if let Some(since) = self.reach_cache.lock().residence(principal, residence.directory) {
@@ -180,7 +181,7 @@ impl Reach {
         export: &Export,
         mut at: InodeId,
         mut group: GroupId,
-    ) -> Result<Result<(), Refusal>, Status> {
+    ) -> Result<Result<(), Refusal>> {
         let principal = PrincipalId::of(&export.principal);
         let known = self.reach_cache.lock().of(principal, self.now());
         let (mut passed, mut is_closed, mut waits) = (Vec::new(), false, 0);
@@ -223,7 +224,7 @@ impl Leaders {
         root: &State,
         directory: InodeId,
         name: &Name,
-    ) -> Result<Option<InodeId>, Status> {
+    ) -> Result<Option<InodeId>> {
         let question = LookUp { directory, name: name.clone() };
         match root.layout.owner_of(directory) {
             GroupId::ROOT => question.find_in(root),

@@ -12,6 +12,7 @@ pub(crate) use hosting::{first_start, host_all};
 pub(crate) use leadership::HandOver;
 pub(crate) use removal::Close;
 
+use crate::Result;
 use crate::chunk_servers::Follow;
 use crate::groups::Leaders;
 use crate::upgrade::{Survey, UpgradeService, group_survey};
@@ -59,7 +60,7 @@ impl Leaders {
 
 impl LayoutService {
     /// Creates a group unless it exists. Only the root group's leader can.
-    pub(super) async fn add_group(&self, group: GroupId, nonce: u64) -> Result<AddGroupReply, Status> {
+    pub(super) async fn add_group(&self, group: GroupId, nonce: u64) -> Result<AddGroupReply> {
         let (_, _, state) = self.confirmed(GroupId::ROOT).await?;
         let groups = state.layout.last_group().0;
         if group.0 <= groups {
@@ -84,7 +85,7 @@ impl LayoutService {
     }
 
     /// The voters of the root group. All must run, so that the new group tolerates a failure from its start.
-    async fn founders(&self) -> Result<Members, Status> {
+    async fn founders(&self) -> Result<Members> {
         let (_, view, _) = self.leading().await?;
         if view.is_changing_voters {
             return Err(Status::unavailable("the voters are changing; try again"));
@@ -102,7 +103,7 @@ impl LayoutService {
         Ok(Members::genesis(&founders))
     }
 
-    pub(crate) async fn commit_layout(&self, command: CommandKind) -> Result<(), Status> {
+    pub(crate) async fn commit_layout(&self, command: CommandKind) -> Result<()> {
         match self.group()?.propose(command).await?.0 {
             Reply::Done => Ok(()),
             _ => Err(Status::unavailable("the cluster has changed meanwhile; try again")),
@@ -110,7 +111,7 @@ impl LayoutService {
     }
 
     /// Declares a new group ready once its leader has logged the chunk servers and their modes.
-    async fn start_group(&self, group: GroupId) -> Result<(), Status> {
+    async fn start_group(&self, group: GroupId) -> Result<()> {
         self.leading().await?;
         self.ask(group, Follow).await?;
         self.commit_layout(LayoutCommand::StartGroup { group }.into()).await?;
@@ -119,7 +120,7 @@ impl LayoutService {
     }
 
     /// A group as its leader sees it. This server must lead the root group to ask for that one.
-    async fn survey_group(&self, group: GroupId) -> Result<GroupSurvey, Status> {
+    async fn survey_group(&self, group: GroupId) -> Result<GroupSurvey> {
         if group == GroupId::ROOT {
             return Ok(group_survey(group, self.identity.server, &self.confirmed(group).await?.1));
         }
@@ -147,22 +148,22 @@ pub(crate) struct LayoutService {
 }
 
 impl Layout for LayoutService {
-    async fn add_group(&self, _: Call, request: AddGroupRequest) -> Result<AddGroupReply, Status> {
+    async fn add_group(&self, _: Call, request: AddGroupRequest) -> Result<AddGroupReply> {
         let group = GroupId(convert::count("group", request.group)?);
         Box::pin(self.add_group(group, request.nonce)).await
     }
 
-    async fn place_group(&self, _: Call, request: PlaceGroupRequest) -> Result<PlaceGroupReply, Status> {
+    async fn place_group(&self, _: Call, request: PlaceGroupRequest) -> Result<PlaceGroupReply> {
         Ok(PlaceGroupReply {
             done: Box::pin(self.place_group(GroupId(request.group), &request.servers)).await?,
         })
     }
 
-    async fn remove_group(&self, _: Call, request: RemoveGroupRequest) -> Result<RemoveGroupReply, Status> {
+    async fn remove_group(&self, _: Call, request: RemoveGroupRequest) -> Result<RemoveGroupReply> {
         Box::pin(self.remove_group(GroupId(request.group))).await
     }
 
-    async fn move_leader(&self, _: Call, request: MoveLeaderRequest) -> Result<MoveLeaderReply, Status> {
+    async fn move_leader(&self, _: Call, request: MoveLeaderRequest) -> Result<MoveLeaderReply> {
         let leader = Box::pin(self.move_leader(GroupId(request.group), request.server)).await?;
         Ok(MoveLeaderReply { leader })
     }

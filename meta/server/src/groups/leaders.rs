@@ -3,10 +3,10 @@
 //! A question goes to all servers of a group at once. Only a leader answers it.
 
 use super::questions::{Question, Share, answer, put_question, read_answer};
-use crate::MetaServerConfig;
 use crate::replicas::ReplicaTable;
 use crate::snapshots::Failure;
 use crate::tables::LeaderTables;
+use crate::{MetaServerConfig, Result};
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{GroupId, ServerId, Slot};
@@ -83,11 +83,11 @@ impl Leaders {
     }
 
     /// Asks the leader of a group. Fails with its refusal, or as unavailable.
-    pub(crate) async fn ask<Q: Question>(&self, group: GroupId, question: Q) -> Result<Q::Answer, Status> {
+    pub(crate) async fn ask<Q: Question>(&self, group: GroupId, question: Q) -> Result<Q::Answer> {
         read_answer(&self.send_question(&self.put(&question, group), Q::TIMEOUT).await?)
     }
 
-    async fn send_question(&self, asked: &LeaderQuestion, timeout: Duration) -> Result<LeaderAnswer, Status> {
+    async fn send_question(&self, asked: &LeaderQuestion, timeout: Duration) -> Result<LeaderAnswer> {
         let group = GroupId(asked.group);
         let deadline = self.now() + timeout;
         let call = |client: GroupsClient, deadline| async move { client.ask_leader(asked, deadline).await };
@@ -111,7 +111,7 @@ impl Leaders {
         group: GroupId,
         question: &Q,
         timeout: Duration,
-    ) -> Result<Result<Q::Answer, Failure>, Status> {
+    ) -> Result<Result<Q::Answer, Failure>> {
         let asked = self.put(question, group);
         let reply = match answer(self, &asked).await {
             Ok(reply) => reply,
@@ -121,10 +121,7 @@ impl Leaders {
     }
 
     /// Asks the leaders of all groups other than the root.
-    pub(crate) async fn ask_each<Q: Question>(
-        &self,
-        question: Q,
-    ) -> Vec<(GroupId, Result<Q::Answer, Status>)> {
+    pub(crate) async fn ask_each<Q: Question>(&self, question: Q) -> Vec<(GroupId, Result<Q::Answer>)> {
         let mut calls = Vec::new();
         for group in self.known_groups.all().into_iter().skip(1) {
             let asked = self.put(&question, group);
@@ -140,7 +137,7 @@ impl Leaders {
     }
 
     /// Like [`Self::ask_each`], but fails unless all answer.
-    pub(crate) async fn ask_all<Q: Question>(&self, question: Q) -> Result<Vec<Q::Answer>, Status> {
+    pub(crate) async fn ask_all<Q: Question>(&self, question: Q) -> Result<Vec<Q::Answer>> {
         let (mut replies, mut missing) = (Vec::new(), Vec::new());
         for (group, result) in self.ask_each(question).await {
             match result {
@@ -157,7 +154,7 @@ impl Leaders {
         &self,
         root: &State,
         question: Q,
-    ) -> Result<Vec<T>, Status> {
+    ) -> Result<Vec<T>> {
         let shares = self.ask_all(question).await?;
         if !cover_all_slots(root, &shares) {
             return Err(Status::unavailable("a slot is moving between groups; try again"));
@@ -166,7 +163,7 @@ impl Leaders {
     }
 
     /// The root group. It has the sessions and the chunk servers.
-    pub(crate) fn group(&self) -> Result<FileServiceHandle, Status> {
+    pub(crate) fn group(&self) -> Result<FileServiceHandle> {
         self.replicas.serving(GroupId::ROOT)
     }
 

@@ -4,7 +4,9 @@
 
 use super::Leaders;
 use crate::snapshots::Failure;
-use crate::{admin, barrier, chunk_servers, exports, health, keys, locks, maintenance, namespace, quota};
+use crate::{
+    Result, admin, barrier, chunk_servers, exports, health, keys, locks, maintenance, namespace, quota,
+};
 use crate::{layout, sessions, slots, snapshots, support, upgrade, views, volumes};
 use futures::future::BoxFuture;
 use mooseng_core::codec::{Field, Reader, Sink};
@@ -24,7 +26,7 @@ pub(crate) trait Question: Numbered {
     const TIMEOUT: Duration = Duration::from_secs(1);
     const LEADERSHIP: Leadership = Leadership::Confirmed;
 
-    fn answer(self, leader: Leader<'_>) -> impl Future<Output = Result<Self::Answer, Status>> + Send;
+    fn answer(self, leader: Leader<'_>) -> impl Future<Output = Result<Self::Answer>> + Send;
 
     /// The codes of the leader's failures that it reports as its answer.
     fn reported(&self) -> fn(Code) -> bool {
@@ -74,12 +76,12 @@ pub(crate) struct Leader<'a> {
 }
 
 impl<'a> Leader<'a> {
-    pub(crate) async fn confirmed(leaders: &'a Arc<Leaders>, group: GroupId) -> Result<Self, Status> {
+    pub(crate) async fn confirmed(leaders: &'a Arc<Leaders>, group: GroupId) -> Result<Self> {
         let (handle, view, state) = leaders.confirmed(group).await?;
         Ok(Self { leaders, group, handle, view, state })
     }
 
-    async fn new(leaders: &'a Arc<Leaders>, group: GroupId, needed: Leadership) -> Result<Self, Status> {
+    async fn new(leaders: &'a Arc<Leaders>, group: GroupId, needed: Leadership) -> Result<Self> {
         if needed == Leadership::Assumed {
             let (handle, view, state) = leaders.leading_group(group, leaders.replica(group)?).await?;
             return Ok(Self { leaders, group, handle, view, state });
@@ -94,12 +96,12 @@ impl<'a> Leader<'a> {
     }
 
     /// A newer state, which a quorum has confirmed.
-    pub(crate) async fn confirm(&self) -> Result<State, Status> {
+    pub(crate) async fn confirm(&self) -> Result<State> {
         Ok(self.leaders.confirmed(self.group).await?.2)
     }
 
     /// Answers from this state if the question is for this group.
-    pub(crate) async fn ask<Q: Question>(&self, group: GroupId, question: Q) -> Result<Q::Answer, Status> {
+    pub(crate) async fn ask<Q: Question>(&self, group: GroupId, question: Q) -> Result<Q::Answer> {
         if group == self.group {
             question.answer(self.clone()).await
         } else {
@@ -108,7 +110,7 @@ impl<'a> Leader<'a> {
     }
 
     /// Guards the orders that the root group gives to the others.
-    pub(crate) fn refuse_root(&self) -> Result<(), Status> {
+    pub(crate) fn refuse_root(&self) -> Result<()> {
         if self.group == GroupId::ROOT {
             return Err(Status::invalid("group: name a group other than the root"));
         }
@@ -162,15 +164,12 @@ fn put_answer(answer: &impl Field) -> LeaderAnswer {
     LeaderAnswer { body: body.into(), has_failed: false }
 }
 
-pub(crate) fn read_answer<T: Field>(answer: &LeaderAnswer) -> Result<T, Status> {
+pub(crate) fn read_answer<T: Field>(answer: &LeaderAnswer) -> Result<T> {
     let value = T::read(&mut Reader::of_report(&answer.body));
     value.map_err(|field| Status::new(Code::Internal, format!("answer: malformed {field}")))
 }
 
-async fn answer_as<Q: Question>(
-    leaders: &Arc<Leaders>,
-    asked: &LeaderQuestion,
-) -> Result<LeaderAnswer, Status> {
+async fn answer_as<Q: Question>(leaders: &Arc<Leaders>, asked: &LeaderQuestion) -> Result<LeaderAnswer> {
     let malformed = |field| Status::invalid(format!("body: malformed {field}"));
     let question = Q::from_bytes(&asked.body).map_err(malformed)?;
     let leader = Leader::new(leaders, GroupId(asked.group), Q::LEADERSHIP).await?;
@@ -187,7 +186,7 @@ async fn answer_as<Q: Question>(
 pub(crate) fn answer<'a>(
     leaders: &'a Arc<Leaders>,
     asked: &'a LeaderQuestion,
-) -> BoxFuture<'a, Result<LeaderAnswer, Status>> {
+) -> BoxFuture<'a, Result<LeaderAnswer>> {
     macro_rules! one_of {
         ($($subject:ident: $($name:ident)*;)*) => {
             match asked.number {

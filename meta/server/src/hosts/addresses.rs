@@ -1,7 +1,7 @@
 //! Checks the addresses that servers advertise, and spreads this server's own, with the path of its data.
 
 use super::HostsService;
-use crate::is_wildcard;
+use crate::{Result, is_wildcard};
 use mooseng_core::env::{Address, sleep, timeout};
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::identity::Principal;
@@ -79,7 +79,7 @@ impl HostsService {
         }
     }
 
-    pub(crate) async fn record_path(&self, server: Principal, path: String) -> Result<(), Status> {
+    pub(crate) async fn record_path(&self, server: Principal, path: String) -> Result<()> {
         Box::pin(self.commit_hosts(HostCommand::SetDataPath { server, path: path.into() })).await.map(drop)
     }
 
@@ -89,7 +89,7 @@ impl HostsService {
         server: ServerId,
         disk: Option<ServerId>,
         address: &Address,
-    ) -> Result<(), Status> {
+    ) -> Result<()> {
         let refuse = |why: String| {
             let remedy = "use an address at which the other hosts reach it, and open its port";
             Err(Status::invalid(format!("address: {why}; {remedy}")))

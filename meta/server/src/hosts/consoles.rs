@@ -1,6 +1,6 @@
 //! The `Consoles` service: where the consoles are, their certificates, and the sign-in of their users.
 
-use crate::MetaServer;
+use crate::{MetaServer, Result};
 use bytes::Bytes;
 use mooseng_core::identity::{Claims, Role};
 use mooseng_core::sync::Mutex;
@@ -43,7 +43,7 @@ impl ConsolesService {
     }
 }
 
-fn check_location(field: &str, text: &str) -> Result<(), Status> {
+fn check_location(field: &str, text: &str) -> Result<()> {
     if text.is_empty() || text.len() > LOCATION_BYTES_MAX || !text.bytes().all(|byte| byte.is_ascii_graphic())
     {
         let why = format!("{field}: use 1 to {LOCATION_BYTES_MAX} ASCII characters without spaces");
@@ -53,7 +53,7 @@ fn check_location(field: &str, text: &str) -> Result<(), Status> {
 }
 
 /// A caller gets a further certificate only if it could also renew its own.
-fn check_renewable(state: &State, caller: &Claims) -> Result<(), Status> {
+fn check_renewable(state: &State, caller: &Claims) -> Result<()> {
     super::refuse_sign_in(caller)?;
     if !super::may_renew(state, &caller.principal, &caller.principal) {
         return Err(Status::new(
@@ -77,7 +77,7 @@ impl Consoles for ConsolesService {
         &self,
         call: Call,
         request: AnnounceConsoleRequest,
-    ) -> Result<AnnounceConsoleReply, Status> {
+    ) -> Result<AnnounceConsoleReply> {
         let console = convert::required("console", request.console)?;
         check_location("address", &console.address)?;
         check_location("url", &console.url)?;
@@ -94,18 +94,14 @@ impl Consoles for ConsolesService {
         Ok(AnnounceConsoleReply { members, revoked })
     }
 
-    async fn list_consoles(&self, _: Call, _: ListConsolesRequest) -> Result<ListConsolesReply, Status> {
+    async fn list_consoles(&self, _: Call, _: ListConsolesRequest) -> Result<ListConsolesReply> {
         let now = self.server.now();
         let mut announcements = self.announcements.lock();
         announcements.retain(|one| now < one.end && !self.server.admission.revoked.contains(&one.sender));
         Ok(ListConsolesReply { consoles: announcements.iter().map(|one| one.console.clone()).collect() })
     }
 
-    async fn certify_console(
-        &self,
-        call: Call,
-        request: CertifyConsoleRequest,
-    ) -> Result<CertifiedKey, Status> {
+    async fn certify_console(&self, call: Call, request: CertifyConsoleRequest) -> Result<CertifiedKey> {
         if request.hosts.len() > HOST_NAMES_MAX {
             return Err(Status::invalid(format!("hosts: name at most {HOST_NAMES_MAX}")));
         }
@@ -117,7 +113,7 @@ impl Consoles for ConsolesService {
         Ok(certified(&state, signer.sign_console(console, request.request, &request.hosts)?))
     }
 
-    async fn create_sign_in(&self, call: Call, _: CreateSignInRequest) -> Result<CreateSignInReply, Status> {
+    async fn create_sign_in(&self, call: Call, _: CreateSignInRequest) -> Result<CreateSignInReply> {
         let (_, state) = self.server.confirmed_state().await?;
         check_renewable(&state, call.claims()?)?;
         let secret = TokenSecret(self.server.hosts.with_rng(random_bytes));
@@ -128,7 +124,7 @@ impl Consoles for ConsolesService {
         Ok(CreateSignInReply { secret: Bytes::copy_from_slice(&secret.0) })
     }
 
-    async fn redeem_sign_in(&self, _: Call, request: RedeemSignInRequest) -> Result<CertifiedKey, Status> {
+    async fn redeem_sign_in(&self, _: Call, request: RedeemSignInRequest) -> Result<CertifiedKey> {
         let refused = || {
             Status::invalid(
                 "token: is unknown, used or has expired; run `mooseng token create console` again",

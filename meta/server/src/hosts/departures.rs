@@ -1,15 +1,14 @@
 //! The leader's task that removes leaving hosts: it drains and retires their chunk servers, and then revokes them.
 //! The groups move their votes by themselves.
 
-use crate::MetaServer;
 use crate::chunk_servers::drain::GivesUp;
+use crate::{MetaServer, Result};
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::setting::Drain;
 use mooseng_core::{plant, probe};
 use mooseng_meta_state::command::ModeChange;
 use mooseng_meta_state::hosts::{HostCommand, Stage};
-use mooseng_net::rpc::Status;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,7 +27,7 @@ pub(crate) async fn finish_departures(server: Arc<MetaServer>) {
 }
 
 /// Revokes a host only once the group needs nothing from it: refusing a voter could cost the quorum.
-async fn round(server: &MetaServer) -> Result<(), Status> {
+async fn round(server: &MetaServer) -> Result<()> {
     let (_, view, state) = server.leading().await?;
     for (number, host) in state.hosts.all().filter(|(_, host)| host.stage == Stage::Leaving) {
         let mut is_empty = true;

@@ -2,6 +2,7 @@
 //! [`mooseng_meta_state::hosts`] has the rules.
 
 use super::{HostsService, may_renew};
+use crate::Result;
 use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_core::env::{async_trait, sleep};
@@ -65,7 +66,7 @@ pub(crate) async fn finish_rotations(hosts: HostsService) {
 }
 
 impl HostsService {
-    pub(super) async fn begin_rotation(&self, request: RotateAuthorityRequest) -> Result<(), Status> {
+    pub(super) async fn begin_rotation(&self, request: RotateAuthorityRequest) -> Result<()> {
         let (RotateAuthorityRequest { steps, force }, (view, state)) =
             (request, self.confirmed_state().await?);
         if self.file_for_rotation().is_none() {
@@ -81,7 +82,7 @@ impl HostsService {
         Ok(())
     }
 
-    async fn advance_rotation(&self) -> Result<(), Status> {
+    async fn advance_rotation(&self) -> Result<()> {
         let (_, view, state) = self.leading().await?;
         let version = state.authorities().map_or(0, |authorities| authorities.version);
         self.authority.progress.lock().observe(view.answer.term, version, self.now());
@@ -136,7 +137,7 @@ impl HostsService {
     }
 
     /// Fails unless every metadata server has only the current master key afterwards.
-    pub(crate) async fn forget_master_keys(&self) -> Result<(), Status> {
+    pub(crate) async fn forget_master_keys(&self) -> Result<()> {
         let (view, state) = self.confirmed_state().await?;
         let request = &SaveMasterKeyRequest { steps: state.hosts.rotation().steps, forget: true };
         let deadline = self.now() + SAVE_TIMEOUT;
@@ -156,7 +157,7 @@ impl HostsService {
     }
 
     /// Runs to its end even if the call is cancelled, so that a slow disk succeeds at a later call.
-    pub(super) async fn save_master_key(&self, steps: u64, forget: bool) -> Result<(), Status> {
+    pub(super) async fn save_master_key(&self, steps: u64, forget: bool) -> Result<()> {
         let saving = self.authority.saving.clone().lock_owned().await;
         let (_, state) = self.group()?.copy().await?;
         if state.hosts.rotation().steps < steps {
@@ -207,7 +208,7 @@ impl HostsService {
         &self,
         caller: &Principal,
         request: CheckAuthoritiesRequest,
-    ) -> Result<Option<Authorities>, Status> {
+    ) -> Result<Option<Authorities>> {
         let (subject, (_, _, state)) =
             (request.principal.parse().map_err(super::invalid)?, self.leading().await?);
         if !may_renew(&state, caller, &subject) {
@@ -222,11 +223,7 @@ impl HostsService {
         Ok(state.authorities())
     }
 
-    pub(crate) fn rotation_report(
-        &self,
-        view: &GroupView,
-        state: &State,
-    ) -> Result<RotationStatusReply, Status> {
+    pub(crate) fn rotation_report(&self, view: &GroupView, state: &State) -> Result<RotationStatusReply> {
         let signing = &state.hosts.authority().ok_or_else(super::signer::no_authority)?.certificate;
         let (record, awaited) = (state.hosts.rotation(), self.authority.progress.lock().awaited(state));
         // Without a master key, no task takes the next step.

@@ -2,6 +2,7 @@
 
 use super::founding::AUTHORITY_LIFETIME;
 use super::{HostsService, invalid};
+use crate::Result;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -86,7 +87,7 @@ pub(crate) struct Signer<'a> {
 
 impl Signer<'_> {
     /// Draws a new CA under a new master key. Also returns that key, sealed under the current one.
-    pub(super) fn successor(&self) -> Result<(AuthorityRecord, Bytes), Status> {
+    pub(super) fn successor(&self) -> Result<(AuthorityRecord, Bytes)> {
         let (hosts, crypto) = (self.hosts, self.hosts.env.authority());
         let start = WallTime(self.now.0 - hosts.config.certificates.clock_error_max.as_nanos() as i64);
         let validity = Validity::starting(start, AUTHORITY_LIFETIME);
@@ -98,7 +99,7 @@ impl Signer<'_> {
         Ok((AuthorityRecord { certificate, sealed_key }, sealed_master_key))
     }
 
-    pub(super) fn sign(&self, principal: Principal, request: Bytes) -> Result<Bytes, Status> {
+    pub(super) fn sign(&self, principal: Principal, request: Bytes) -> Result<Bytes> {
         let config = &self.hosts.config.certificates;
         let mut claims = self.hosts.with_rng(|rng| config.claims(principal, self.now, rng));
         let own = self.hosts.env.net().identity().filter(|_| claims.principal.role().is_server());
@@ -109,18 +110,13 @@ impl Signer<'_> {
         self.certify(&claims, request, &[])
     }
 
-    pub(super) fn sign_console(
-        &self,
-        console: Principal,
-        request: Bytes,
-        hosts: &[String],
-    ) -> Result<Bytes, Status> {
+    pub(super) fn sign_console(&self, console: Principal, request: Bytes, hosts: &[String]) -> Result<Bytes> {
         let claims = self.hosts.with_rng(|rng| self.hosts.config.certificates.claims(console, self.now, rng));
         self.certify(&claims, request, hosts)
     }
 
     /// Signs the certificate of a sign-in.
-    pub(super) fn sign_user(&self, user: Principal, request: Bytes) -> Result<Bytes, Status> {
+    pub(super) fn sign_user(&self, user: Principal, request: Bytes) -> Result<Bytes> {
         let config =
             CertificateConfig { client_lifetime: SIGN_IN_LIFETIME, ..self.hosts.config.certificates };
         let mut claims = self.hosts.with_rng(|rng| config.claims(user, self.now, rng));
@@ -128,7 +124,7 @@ impl Signer<'_> {
         self.certify(&claims, request, &[])
     }
 
-    fn certify(&self, claims: &Claims, request: Bytes, hosts: &[String]) -> Result<Bytes, Status> {
+    fn certify(&self, claims: &Claims, request: Bytes, hosts: &[String]) -> Result<Bytes> {
         let request = SigningRequest(request);
         let signed = self.hosts.env.authority().sign_for_hosts(&self.authority, &request, claims, hosts);
         Ok(signed.map_err(invalid)?.0)
@@ -140,7 +136,7 @@ pub(super) fn no_authority() -> Status {
 }
 
 impl HostsService {
-    pub(super) async fn signer(&self, view: &GroupView, state: &State) -> Result<Signer<'_>, Status> {
+    pub(super) async fn signer(&self, view: &GroupView, state: &State) -> Result<Signer<'_>> {
         let own = self.identity.server.0;
         state.hosts.authority().ok_or_else(no_authority)?;
         let unusable = |why: &str| {

@@ -1,6 +1,7 @@
 //! Creates the tokens that operators and brokers ask for.
 
 use super::{HostsService, member_addresses};
+use crate::Result;
 use mooseng_core::env::Address;
 use mooseng_core::identity::{Principal, Role};
 use mooseng_meta_state::hosts::{self, Grant, HostCommand, HostRefusal};
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 impl HostsService {
     /// Commits an operator's token, and returns it with its secret.
-    pub(super) async fn create_token(&self, request: CreateTokenRequest) -> Result<Token, Status> {
+    pub(super) async fn create_token(&self, request: CreateTokenRequest) -> Result<Token> {
         let CreateTokenRequest { grant, uses, lifetime_ms, may } = request;
         let (secret, command) = self.draw_token(grant.unwrap_or_default().try_into()?, uses, lifetime_ms)?;
         let invalid = |line: &str| Err(Status::invalid(line));
@@ -36,7 +37,7 @@ impl HostsService {
         &self,
         broker: &Principal,
         request: CreateTokenRequest,
-    ) -> Result<Token, Status> {
+    ) -> Result<Token> {
         let Some(TokenGrant { kind: Some(Kind::Client(user)) }) = request.grant else {
             return Err(HostRefusal::NotBrokered.into());
         };
@@ -45,12 +46,7 @@ impl HostsService {
         self.commit_token(secret, command).await
     }
 
-    fn draw_token(
-        &self,
-        grant: Grant,
-        uses: u32,
-        lifetime_ms: u64,
-    ) -> Result<(TokenSecret, HostCommand), Status> {
+    fn draw_token(&self, grant: Grant, uses: u32, lifetime_ms: u64) -> Result<(TokenSecret, HostCommand)> {
         let secret = TokenSecret(self.with_rng(random_bytes));
         let lifetime = Duration::from_millis(lifetime_ms);
         let command = HostCommand::CreateToken { hash: secret.hash(), grant, uses, lifetime };
@@ -58,7 +54,7 @@ impl HostsService {
         Ok((secret, command))
     }
 
-    async fn commit_token(&self, secret: TokenSecret, command: HostCommand) -> Result<Token, Status> {
+    async fn commit_token(&self, secret: TokenSecret, command: HostCommand) -> Result<Token> {
         let (view, state) = self.confirmed_state().await?;
         let signer = self.signer(&view, &state).await?;
         // A request that is refused must cause no log entry.

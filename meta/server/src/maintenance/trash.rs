@@ -1,6 +1,7 @@
 //! The task that purges the trash: what has expired, and more if memory or disks are short.
 
 use super::{BUSY_PAUSE, MaintenanceRound};
+use crate::Result;
 use crate::groups::{Leader, Question, question};
 use futures::future::join_all;
 use mooseng_core::env::sleep;
@@ -12,7 +13,6 @@ use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::data::map_memory;
 use mooseng_meta_state::trash::{PURGE_ITEMS_MAX, PurgeReason, TrashItem};
-use mooseng_net::rpc::Status;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -151,7 +151,7 @@ question!(61 => FindEmptyTrash { directories: Vec<InodeId> } -> Vec<InodeId>);
 
 /// Those of the directories that the group owns, and whose trash is empty.
 impl Question for FindEmptyTrash {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         Ok(self.directories.into_iter().filter(|id| leader.state.has_empty_trash(*id)).collect())
     }
 }

@@ -1,5 +1,6 @@
 //! The last announcement of each metalogger. Pure.
 
+use crate::Result;
 use mooseng_core::identity::Principal;
 use mooseng_core::time::Instant;
 use mooseng_meta_raft::retention::READERS_MAX;
@@ -27,7 +28,7 @@ struct Announcement {
 }
 
 /// Bounds a report, and makes its texts safe for a terminal.
-pub(super) fn checked(mut report: MetaloggerReport) -> Result<MetaloggerReport, Status> {
+pub(super) fn checked(mut report: MetaloggerReport) -> Result<MetaloggerReport> {
     if report.address.len() > TEXT_BYTES_MAX || !report.address.bytes().all(|byte| byte.is_ascii_graphic()) {
         let why = format!("address: use at most {TEXT_BYTES_MAX} ASCII characters without spaces");
         return Err(Status::invalid(why));

@@ -1,6 +1,6 @@
 //! Collects the entries for one `ReadLog` from the replicas of this server.
 
-use crate::MetaServer;
+use crate::{MetaServer, Result};
 use mooseng_core::env::timeout;
 use mooseng_core::id::{GroupId, SLOTS};
 use mooseng_core::identity::Principal;
@@ -20,7 +20,7 @@ pub(super) async fn read(
     server: &MetaServer,
     reader: &Principal,
     request: &ReadLogRequest,
-) -> Result<Vec<GroupLog>, Status> {
+) -> Result<Vec<GroupLog>> {
     let is_valid = |position: &LogPosition| (1..=u32::from(SLOTS)).contains(&position.group);
     if request.groups.len() > usize::from(SLOTS) || !request.groups.iter().all(is_valid) {
         return Err(Status::invalid(format!("groups: name each once, from 1 to {SLOTS}")));

@@ -1,6 +1,6 @@
 //! Serves one call that opens several files and maps them. Each file takes the way of a single open and a single query.
 
-use crate::Service;
+use crate::{Result, Service};
 use futures::future::join_all;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Caller, Outcome, Query, Refusal};
@@ -8,7 +8,7 @@ use mooseng_meta_service::request::ReadRequest;
 use mooseng_meta_service::sessions::opens::OpenUpdate;
 use mooseng_net::convert;
 use mooseng_net::proto::metadata::{HoldAhead, HoldReply, HoldRequest, Metadata, OpenedAhead, QueryRequest};
-use mooseng_net::rpc::{Call, Status};
+use mooseng_net::rpc::Call;
 use prost::Message;
 
 const FILES_MAX: usize = 64;
@@ -23,7 +23,7 @@ impl Service {
         request: &HoldRequest,
         update: OpenUpdate,
         ahead: HoldAhead,
-    ) -> Result<HoldReply, Status> {
+    ) -> Result<HoldReply> {
         let HoldAhead { mut inodes, map_bytes } = ahead;
         inodes.truncate(FILES_MAX);
         let inodes = convert::inodes("ahead.inodes", inodes)?;
@@ -48,7 +48,7 @@ impl Service {
         update: OpenUpdate,
         inode: InodeId,
         length: u64,
-    ) -> Result<OpenedAhead, Status> {
+    ) -> Result<OpenedAhead> {
         let read = ReadRequest::Open {
             update,
             caller: Caller::ROOT,

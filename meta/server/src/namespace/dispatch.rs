@@ -1,5 +1,6 @@
 //! Finds the hosted group that a client's request is for.
 
+use crate::Result;
 use crate::groups::Leaders;
 use mooseng_core::id::GroupId;
 use mooseng_meta_service::FileServiceHandle;
@@ -33,13 +34,13 @@ impl Leaders {
     }
 
     /// The group that a request names. If it has no replica here, the caller is sent to another server.
-    pub(crate) fn named_group(&self, named: u64) -> Result<(GroupId, FileServiceHandle), Status> {
+    pub(crate) fn named_group(&self, named: u64) -> Result<(GroupId, FileServiceHandle)> {
         let group = convert::group(named);
         Ok((group, self.replica(group)?))
     }
 
     /// This server's replica of a group. If none serves, the error names the leader: the caller may know no other server.
-    pub(crate) fn replica(&self, group: GroupId) -> Result<FileServiceHandle, Status> {
+    pub(crate) fn replica(&self, group: GroupId) -> Result<FileServiceHandle> {
         self.replicas.serving(group).map_err(|status| match self.leader_hint(group) {
             None if status.code != Code::NotHere => status,
             leader => Status::not_leader(leader),

@@ -3,6 +3,7 @@
 //! Only the lender knows where the parts are. No server caches its answers, so a client that misses a part gets the
 //! new location with its next map, as for any other slice.
 
+use crate::Result;
 use crate::groups::{Leader, Leaders, Proto, Question, question, stay};
 use crate::keys::DataKeys;
 use futures::future::try_join_all;
@@ -48,7 +49,7 @@ pub(crate) struct Locations {
 impl Locations {
     /// Completes the map of a range that begins at `offset`. Only its first byte must be located, because clients
     /// ask for more than they read, and query the rest of a short map again.
-    pub(crate) async fn complete_map(&self, offset: u64, answer: &mut Answer) -> Result<(), Status> {
+    pub(crate) async fn complete_map(&self, offset: u64, answer: &mut Answer) -> Result<()> {
         let Answer::Map { extents, slices, end, .. } = answer else { return Ok(()) };
         let required = usize::from(extents.first().is_some_and(|first| first.offset <= offset));
         self.locate(extents, required, slices).await?;
@@ -63,7 +64,7 @@ impl Locations {
         extents: &[FileExtent],
         required: usize,
         slices: &mut Vec<SliceInfo>,
-    ) -> Result<(), Status> {
+    ) -> Result<()> {
         let mut questions: BTreeMap<GroupId, LenderQuestion> = BTreeMap::new();
         let mut missing = BTreeSet::new();
         for (at, extent) in extents.iter().enumerate() {
@@ -91,7 +92,7 @@ impl Locations {
     }
 
     /// Describes those of the slices that their presumed group has.
-    async fn ask_lender(&self, lender: GroupId, question: LenderQuestion) -> Result<Located, Status> {
+    async fn ask_lender(&self, lender: GroupId, question: LenderQuestion) -> Result<Located> {
         let call = self.ask(lender, Locate { slices: question.slices });
         if question.is_required {
             return call.await.map_err(stay);
@@ -100,12 +101,7 @@ impl Locations {
     }
 
     /// Fails if the key of the data at this offset is destroyed. Their reader must not wait for a worker to copy them.
-    pub(crate) async fn refuse_erased(
-        &self,
-        group: GroupId,
-        file: InodeId,
-        offset: u64,
-    ) -> Result<(), Status> {
+    pub(crate) async fn refuse_erased(&self, group: GroupId, file: InodeId, offset: u64) -> Result<()> {
         let keyring = self.keyring();
         if !keyring.keys.has_destroyed() {
             return Ok(());
@@ -129,7 +125,7 @@ question!(62 => Locate { slices: Vec<SliceId> } -> Located);
 
 /// Those of the slices that are live in this group, under their first IDs. They count as read.
 impl Question for Locate {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         let slices = self.slices.iter().map(|slice| leader.state.data.first_id(*slice));
         leader.leaders.note_reads(leader.group, slices.clone());
         let live = slices.filter_map(|slice| leader.state.data.resolve_slice(slice));

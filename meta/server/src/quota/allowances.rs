@@ -2,6 +2,7 @@
 
 use super::Quotas;
 use super::borders::{Announce, RoundPhase, Vacate};
+use crate::Result;
 use futures::channel::oneshot;
 use futures::future::{FutureExt, Shared, join};
 use mooseng_core::env::{Env, sleep, timeout};
@@ -84,12 +85,12 @@ struct Wait {
 
 impl Quotas {
     /// Sends a change to its group, and sends it again once it has the allowances that it needs.
-    pub(crate) async fn with_allowance<R: Clone, F: Future<Output = Result<ChangeReply, Status>>>(
+    pub(crate) async fn with_allowance<R: Clone, F: Future<Output = Result<ChangeReply>>>(
         &self,
         group: GroupId,
         change: R,
         send: impl Fn(R) -> F,
-    ) -> Result<ChangeReply, Status> {
+    ) -> Result<ChangeReply> {
         let mut wait = Wait::default();
         loop {
             let reply = send(change.clone()).await?;
@@ -114,7 +115,7 @@ impl Quotas {
     }
 
     /// Lets a group learn of all quotas over one of its inodes.
-    pub(crate) async fn learn_limits(&self, group: GroupId, inode: InodeId) -> Result<(), Status> {
+    pub(crate) async fn learn_limits(&self, group: GroupId, inode: InodeId) -> Result<()> {
         let mut wait = Wait::default();
         loop {
             let claims = self.led_state(group).await?.claims_for_limits(inode);
@@ -133,7 +134,7 @@ impl Quotas {
         group: GroupId,
         delivery: &Delivery,
         may_wait: bool,
-    ) -> Result<Option<Restrictions>, Status> {
+    ) -> Result<Option<Restrictions>> {
         let mut wait = Wait { extension: GRANT_EXTENSION, ..Wait::default() };
         loop {
             let state = self.led_state(group).await?;
@@ -152,12 +153,7 @@ impl Quotas {
     }
 
     /// Returns whether another attempt may succeed now.
-    async fn await_relief(
-        &self,
-        group: GroupId,
-        shortage: &Shortage,
-        wait: &mut Wait,
-    ) -> Result<bool, Status> {
+    async fn await_relief(&self, group: GroupId, shortage: &Shortage, wait: &mut Wait) -> Result<bool> {
         let end = *wait.end.get_or_insert(self.now() + WAIT_MAX);
         while let (Some(claimed), Shortage::Claims(claims)) = (self.relieve(group, shortage), shortage) {
             let left = end.since(self.now());
@@ -234,7 +230,7 @@ impl Quotas {
 
     /// A group answers without a grant if its own claim takes too long. By then the change has stopped waiting here, so
     /// nothing else would fetch the allowance before its next attempt has failed, too.
-    async fn pursue(&self, group: GroupId, mut claims: Vec<Claim>) -> Result<(), Status> {
+    async fn pursue(&self, group: GroupId, mut claims: Vec<Claim>) -> Result<()> {
         for _ in 0..SLOW_ATTEMPTS_MAX {
             let start = self.now();
             self.claim(group, claims.clone()).await?;
@@ -250,7 +246,7 @@ impl Quotas {
         Ok(())
     }
 
-    async fn claim(&self, group: GroupId, mut claims: Vec<Claim>) -> Result<(), Status> {
+    async fn claim(&self, group: GroupId, mut claims: Vec<Claim>) -> Result<()> {
         // Earlier batches for the same slots must end first.
         self.deliver_for(group, &claims, &claims).await?;
         let state = self.led_state(group).await?;
@@ -263,7 +259,7 @@ impl Quotas {
         Ok(())
     }
 
-    async fn deliver_for(&self, group: GroupId, claims: &[Claim], queued: &[Claim]) -> Result<(), Status> {
+    async fn deliver_for(&self, group: GroupId, claims: &[Claim], queued: &[Claim]) -> Result<()> {
         let slots = BTreeSet::from_iter(claims.iter().map(|claim| claim.directory().slot()));
         let deliveries = self.led_state(group).await?.deliveries(slots, self.page_max());
         self.deliver_batches(group, deliveries, queued).await;

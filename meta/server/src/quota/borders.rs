@@ -2,13 +2,13 @@
 //! `meta/state/src/quota/border.rs`.
 
 use super::Quotas;
+use crate::Result;
 use crate::groups::{CALL_TIMEOUT, Leader, Leadership, Question, answer, question, read_answer};
 use futures::future::{join, join_all};
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_meta_state::quota::{BorderCommand, Claim, Delivery, Receipts};
 use mooseng_net::proto::groups::GroupsClient;
-use mooseng_net::rpc::Status;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -59,7 +59,7 @@ impl Quotas {
         (self.payload_bytes_max() / DIRECTORY_BYTES).clamp(1, PAGE_MAX)
     }
 
-    pub(super) async fn log_border(&self, group: GroupId, command: BorderCommand) -> Result<(), Status> {
+    pub(super) async fn log_border(&self, group: GroupId, command: BorderCommand) -> Result<()> {
         self.replica(group)?.propose(command.into()).await?;
         Ok(())
     }
@@ -105,11 +105,7 @@ impl Quotas {
         });
     }
 
-    async fn send_differences(
-        &self,
-        group: GroupId,
-        mut command: Option<BorderCommand>,
-    ) -> Result<(), Status> {
+    async fn send_differences(&self, group: GroupId, mut command: Option<BorderCommand>) -> Result<()> {
         let mut silent = BTreeSet::new();
         for _ in 0..PAGES_MAX {
             if let Some(command) = command.take() {
@@ -175,7 +171,7 @@ question!(70 => Deliver { delivery: Delivery, may_wait: bool } -> Receipts);
 impl Question for Deliver {
     const LEADERSHIP: Leadership = Leadership::Assumed;
 
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         let quotas = Quotas { leaders: leader.leaders.clone() };
         let Self { delivery, may_wait } = self;
         let Leader { leaders, group, state, .. } = leader;
@@ -194,7 +190,7 @@ question!(71 => Announce -> ());
 impl Question for Announce {
     const LEADERSHIP: Leadership = Leadership::Assumed;
 
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         leader.handle.propose(BorderCommand::Announce.into()).await?;
         Ok(())
     }
@@ -206,7 +202,7 @@ question!(72 => Vacate { directory: InodeId } -> ());
 impl Question for Vacate {
     const LEADERSHIP: Leadership = Leadership::Assumed;
 
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         let Leader { leaders, group, state, .. } = leader;
         leaders.tables(group).claims.lock().vacate(&leaders.env, &state, self.directory);
         Ok(())

@@ -1,6 +1,7 @@
 //! Carries the caps of users and groups between the leaders, and answers the operator's calls about them.
 
 use super::Quotas;
+use crate::Result;
 use crate::groups::{Leader, Leadership, Question, question};
 use futures::future::join_all;
 use mooseng_core::env::sleep;
@@ -54,7 +55,7 @@ impl Quotas {
         }
     }
 
-    pub(crate) async fn set_owner_quota(&self, owner: Owner, limits: QuotaLimits) -> Result<(), Status> {
+    pub(crate) async fn set_owner_quota(&self, owner: Owner, limits: QuotaLimits) -> Result<()> {
         let line = match self.group()?.propose(OwnerCommand::SetQuota { owner, limits }.into()).await?.0 {
             Reply::Done => return Ok(()),
             Reply::Refused(Refusal::Invalid) => {
@@ -69,7 +70,7 @@ impl Quotas {
     }
 
     /// Answers without silent groups, so that the operator can still see and change the limits.
-    pub(crate) async fn list_owners(&self, first: Owner) -> Result<ListOwnersReply, Status> {
+    pub(crate) async fn list_owners(&self, first: Owner) -> Result<ListOwnersReply> {
         let end = self.now() + LIST_WAIT_MAX;
         loop {
             let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
@@ -111,7 +112,7 @@ question!(73 => ExchangeCaps { known: ReportId, updates: Vec<CapUpdate> } -> Cap
 impl Question for ExchangeCaps {
     const LEADERSHIP: Leadership = Leadership::Assumed;
 
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         let Leader { leaders, group, handle, mut view, mut state } = leader;
         if !self.updates.is_empty() {
             handle.propose(OwnerCommand::UpdateCaps(self.updates).into()).await?;
@@ -125,7 +126,7 @@ question!(74 => ListOwners { first: Owner } -> OwnerPage);
 
 /// A page of the owners, with what they use in this group.
 impl Question for ListOwners {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         Ok(leader.state.owner_page(self.first, OWNERS_MAX))
     }
 }

@@ -2,7 +2,7 @@
 
 use super::HostedReplica;
 use crate::groups::layout::was_dropped;
-use crate::{Service, disk};
+use crate::{Result, Service, disk};
 use bytes::Bytes;
 use mooseng_core::env::{Body, sleep};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
@@ -29,7 +29,7 @@ const PIECE_BYTES_MAX: u32 = 4 << 20;
 const BUGGIFY_DELAY: Duration = Duration::from_millis(15);
 
 /// The number in the caller's certificate.
-pub(crate) fn sender(call: &Call) -> Result<ServerId, Status> {
+pub(crate) fn sender(call: &Call) -> Result<ServerId> {
     call.claims()?.principal.server().ok_or_else(|| Status::new(Code::Denied, "only a server may do this"))
 }
 
@@ -52,7 +52,7 @@ impl Raft for Service {
         }
     }
 
-    async fn inquire(&self, call: Call, request: InquireRequest) -> Result<InquireReply, Status> {
+    async fn inquire(&self, call: Call, request: InquireRequest) -> Result<InquireReply> {
         let group = GroupId(request.group);
         let answer = match self.server.replicas.get(group) {
             // This server may yet learn of the group, and create its first replica.
@@ -79,12 +79,12 @@ impl Raft for Service {
         Ok(inquire::to_reply(&answer))
     }
 
-    async fn check_link(&self, call: Call, request: LinkCheck) -> Result<LinkCheck, Status> {
+    async fn check_link(&self, call: Call, request: LinkCheck) -> Result<LinkCheck> {
         self.server.conditions.lock().on_report(sender(&call)?, request.condition.unwrap_or_default());
         Ok(LinkCheck { condition: None, ..request })
     }
 
-    async fn compare_hash(&self, call: Call, request: StateHash) -> Result<StateHash, Status> {
+    async fn compare_hash(&self, call: Call, request: StateHash) -> Result<StateHash> {
         let group = GroupId(request.group);
         let sender = sender(&call)?;
         let theirs =
@@ -99,7 +99,7 @@ impl Raft for Service {
         &self,
         _: Call,
         request: FetchSnapshotRequest,
-    ) -> Result<(FetchSnapshotReply, Body), Status> {
+    ) -> Result<(FetchSnapshotReply, Body)> {
         let (group, index) = (GroupId(request.group), request.index);
         let handle = self.server.replicas.serving(group)?;
         let gone = |error: StorageError| {

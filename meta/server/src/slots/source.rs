@@ -1,6 +1,7 @@
 //! The leader of a move's source drives the protocol of [`mooseng_meta_state::slots`].
 
 use super::SlotMovesService;
+use crate::Result;
 use futures::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::event::Event;
@@ -59,7 +60,7 @@ impl SlotMovesService {
         source: GroupId,
         target: GroupId,
         choose: impl FnOnce(&State, usize) -> Batch,
-    ) -> Result<MoveSlotsReply, Status> {
+    ) -> Result<MoveSlotsReply> {
         let (handle, _, state) = self.leading_group(source, self.replica(source)?).await?;
         let busy = || Status::unavailable(format!("group {} is busy with another move", source.0));
         let _alone = self.tables(source).moving_slots.try_lock().ok_or_else(busy)?;
@@ -106,7 +107,7 @@ impl SlotMovesService {
     }
 
     /// Aborts the group's move if it is pending, and delivers its outcome. Returns when the target had logged that.
-    pub(super) async fn conclude_move(&self, source: GroupId) -> Result<Instant, Status> {
+    pub(super) async fn conclude_move(&self, source: GroupId) -> Result<Instant> {
         let (handle, mut departure) = self.departure_of(source).await?;
         if departure.outcome == MoveOutcome::Pending {
             probe!("a slot move is aborted");
@@ -129,7 +130,7 @@ impl SlotMovesService {
         Ok(finished)
     }
 
-    async fn departure_of(&self, source: GroupId) -> Result<(FileServiceHandle, Departure), Status> {
+    async fn departure_of(&self, source: GroupId) -> Result<(FileServiceHandle, Departure)> {
         let (handle, _, state) = self.leading_group(source, self.replica(source)?).await?;
         let ended = || Status::unavailable("another leader has ended the move");
         Ok((handle, state.moves.departure(&state.layout).cloned().ok_or_else(ended)?))
@@ -140,7 +141,7 @@ impl SlotMovesService {
         &self,
         request: &SlotTransferRequest,
         timeout_min: Duration,
-    ) -> Result<(SlotTransferReply, Duration), Status> {
+    ) -> Result<(SlotTransferReply, Duration)> {
         for limit in ATTEMPTS_MS.map(Duration::from_millis) {
             if limit < timeout_min {
                 continue;
@@ -165,7 +166,7 @@ impl SlotMovesService {
         &self,
         request: &SlotTransferRequest,
         deadline: Instant,
-    ) -> Option<Result<SlotTransferReply, Status>> {
+    ) -> Option<Result<SlotTransferReply>> {
         let is_final = |status: &Status| status.code == Code::Invalid;
         let servers = match self.take_transfer(request).await {
             Err(status) if !is_final(&status) => {
@@ -191,7 +192,7 @@ impl SlotMovesService {
 
 impl Sender<'_> {
     /// Copies the slots, and releases them. Returns when the pause began.
-    async fn run(mut self) -> Result<Instant, Status> {
+    async fn run(mut self) -> Result<Instant> {
         self.catch_up().await?;
         probe!("the records of moving slots are staged");
         // From here on, the users of open files wait. So another round must save more than it costs.
@@ -214,7 +215,7 @@ impl Sender<'_> {
     }
 
     /// Sends edits until those of one round fit into one piece.
-    async fn catch_up(&mut self) -> Result<(), Status> {
+    async fn catch_up(&mut self) -> Result<()> {
         for _ in 0..ROUNDS_MAX {
             if self.send(self.handle.hand_over(self.id, HandoverStep::View).await?).await? <= 1 {
                 break;
@@ -223,7 +224,7 @@ impl Sender<'_> {
         Ok(())
     }
 
-    async fn recall_leases(&self) -> Result<HandoverView, Status> {
+    async fn recall_leases(&self) -> Result<HandoverView> {
         let (env, mut pause) = (&self.moves.env, RECALL_PAUSE_MIN);
         // The leases of a dead client expire before this.
         let latest = env.clock().now() + self.moves.config.files.leases.lease * 2 + Duration::from_secs(1);
@@ -255,7 +256,7 @@ impl Sender<'_> {
     }
 
     /// Brings the target's records and sessions up to date. Returns the number of pieces that this took.
-    async fn send(&mut self, HandoverView { state, sessions }: HandoverView) -> Result<u64, Status> {
+    async fn send(&mut self, HandoverView { state, sessions }: HandoverView) -> Result<u64> {
         let older = std::mem::replace(&mut self.staged, state.slot_records(&self.batch.slots));
         let mut pieces = EditPieces::new(&older, &self.staged);
         let (extents, inline_bytes) = state.data.memory_of(&self.batch.slots);

@@ -1,6 +1,7 @@
 //! The target of a slot move: it logs the steps that the source's leader sends, and decides nothing.
 
 use super::SlotMovesService;
+use crate::Result;
 use futures::future::join_all;
 use mooseng_core::extent::EXTENT_BYTES;
 use mooseng_core::id::{GroupId, SessionId};
@@ -22,10 +23,7 @@ pub(super) fn is_leaving(group: GroupId) -> Status {
 }
 
 impl SlotMovesService {
-    pub(super) async fn take_transfer(
-        &self,
-        request: &SlotTransferRequest,
-    ) -> Result<SlotTransferReply, Status> {
+    pub(super) async fn take_transfer(&self, request: &SlotTransferRequest) -> Result<SlotTransferReply> {
         let (group, handle) = self.named_group(request.target)?;
         let (handle, view, state) = self.leading_group(group, handle).await?;
         let command = match SlotCommand::from_bytes(&request.command) {
@@ -65,12 +63,7 @@ impl SlotMovesService {
     }
 
     /// Afterwards, each of the sessions that the group does not have has ended.
-    async fn register_all(
-        &self,
-        group: GroupId,
-        handle: &FileServiceHandle,
-        sessions: &[u64],
-    ) -> Result<(), Status> {
+    async fn register_all(&self, group: GroupId, handle: &FileServiceHandle, sessions: &[u64]) -> Result<()> {
         for sessions in sessions.chunks(REGISTRATIONS_MAX) {
             let register = |session| self.sessions.with_session((group, handle.clone()), SessionId(session));
             let calls = Vec::from_iter(sessions.iter().copied().map(register));

@@ -2,6 +2,7 @@
 
 use super::calls::{Step, take_step};
 use super::failure::Failure;
+use crate::Result;
 use crate::groups::{Leader, question};
 use crate::snapshots::HistoryService;
 use futures::future::join_all;
@@ -9,7 +10,6 @@ use mooseng_core::history::{SnapshotNumber, View};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_meta_maintenance::snapshots::Ancestry;
 use mooseng_meta_state::snapshots::{Ancestors, Catalog, Level};
-use mooseng_net::rpc::Status;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Max directories in one call.
@@ -111,7 +111,7 @@ question!(132 => ListLevels { places: Vec<Place> } -> Vec<Option<Level>>);
 
 /// The level of each directory, if this group has it.
 impl Step for ListLevels {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         let state = leader.confirm().await?;
         Ok(self.places.into_iter().map(|(view, directory)| state.level_of(view, directory)).collect())
     }

@@ -1,6 +1,7 @@
 //! What leaders ask one another about snapshots.
 
 use super::failure::Failure;
+use crate::Result;
 use crate::backup::STATE_COST_BYTES;
 use crate::groups::{FULL_QUEUE_PAUSE, Leader, Leaders, Leadership, Numbered, Question, question};
 use crate::snapshots::HistoryService;
@@ -26,7 +27,7 @@ const PROPOSAL_RETRIES: u32 = 100;
 pub(crate) trait Step: Numbered {
     const TIMEOUT: Duration = Duration::from_millis(1_200);
 
-    fn answer(self, leader: Leader<'_>) -> impl Future<Output = Result<Self::Answer, Status>> + Send;
+    fn answer(self, leader: Leader<'_>) -> impl Future<Output = Result<Self::Answer>> + Send;
 
     /// Does the caller repeat the step if the leader is overloaded?
     fn is_repeated(&self) -> bool {
@@ -37,7 +38,7 @@ pub(crate) trait Step: Numbered {
 impl<S: Step> Question for S {
     const LEADERSHIP: Leadership = Leadership::Assumed;
 
-    fn answer(self, leader: Leader<'_>) -> impl Future<Output = Result<Self::Answer, Status>> + Send {
+    fn answer(self, leader: Leader<'_>) -> impl Future<Output = Result<Self::Answer>> + Send {
         Step::answer(self, leader)
     }
 
@@ -64,7 +65,7 @@ question!(130 => HasRootIn { volume: VolumeId } -> bool);
 
 /// Does the catalog have a snapshot or a schedule in the volume?
 impl Step for HasRootIn {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         Ok(leader.confirm().await?.snapshots.catalog().has_root_in(self.volume))
     }
 }
@@ -75,7 +76,7 @@ question!(131 => ReadPast { questions: Vec<PastQuestion>, bytes_max: u32 } -> Ve
 impl Step for ReadPast {
     const TIMEOUT: Duration = CALL_TIMEOUT;
 
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         let state = leader.confirm().await?;
         let answer = move || answer_all(&state, &self.questions, self.bytes_max as usize);
         Ok(leader.leaders.env.compute(STATE_COST_BYTES, answer).await)
@@ -84,7 +85,7 @@ impl Step for ReadPast {
 
 impl HistoryService {
     /// Schedules count, too.
-    pub(crate) async fn has_snapshots_in(&self, volume: VolumeId) -> Result<bool, Status> {
+    pub(crate) async fn has_snapshots_in(&self, volume: VolumeId) -> Result<bool> {
         let reply = take_step(&self.leaders, GroupId::ROOT, &HasRootIn { volume }).await;
         reply.map_err(|failure| Status::overloaded(&failure.to_string()))
     }

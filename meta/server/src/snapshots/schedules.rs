@@ -2,6 +2,7 @@
 
 use super::failure::Failure;
 use super::service::parse_path;
+use crate::Result;
 use crate::snapshots::HistoryService;
 use bytes::Bytes;
 use futures::future::join_all;
@@ -70,7 +71,7 @@ struct Selection {
 }
 
 impl HistoryService {
-    async fn directory_at(&self, path: &SnapshotRoot) -> Result<Option<InodeId>, Status> {
+    async fn directory_at(&self, path: &SnapshotRoot) -> Result<Option<InodeId>> {
         let (_, _, state) = self.confirmed(GroupId::ROOT).await?;
         Ok(self.resolve_root(&state, path).await?.map(|(directory, _)| directory))
     }
@@ -104,7 +105,7 @@ impl HistoryService {
         }
     }
 
-    async fn select_schedules(&self, state: &State, root: &SnapshotRoot) -> Result<Selection, Status> {
+    async fn select_schedules(&self, state: &State, root: &SnapshotRoot) -> Result<Selection> {
         let directory = self.resolve_root(state, root).await?;
         let path = if root.inode == 0 { Some(parse_path(&root.path)?.0) } else { None };
         let current = directory.as_ref().map(|(inode, _)| *inode);
@@ -119,7 +120,7 @@ impl HistoryService {
         Ok(Selection { directory, scheduled })
     }
 
-    pub(super) async fn set_schedule(&self, request: SetScheduleRequest) -> Result<(), Status> {
+    pub(super) async fn set_schedule(&self, request: SetScheduleRequest) -> Result<()> {
         let schedule = request.keep.map(|text| text.parse::<Schedule>()).transpose();
         let schedule = schedule.map_err(|line| Status::invalid(format!("keep: {line}")))?;
         let named = convert::required("root", request.root)?;
@@ -141,10 +142,7 @@ impl HistoryService {
         Ok(())
     }
 
-    pub(super) async fn list_schedules(
-        &self,
-        request: ListSchedulesRequest,
-    ) -> Result<ListSchedulesReply, Status> {
+    pub(super) async fn list_schedules(&self, request: ListSchedulesRequest) -> Result<ListSchedulesReply> {
         let (_, _, state) = self.confirmed(GroupId::ROOT).await?;
         let wanted = match &request.root {
             Some(root) => Some(self.select_schedules(&state, root).await?.scheduled),

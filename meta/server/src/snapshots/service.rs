@@ -4,6 +4,7 @@ use super::attempts::{known_result, open_groups};
 use super::calls::{Step, take_step};
 use super::failure::Failure;
 use super::{ScheduledAttempts, SnapshotQueue};
+use crate::Result;
 use crate::backup::STATE_COST_BYTES;
 use crate::groups::{Leader, Leaders, question};
 use bytes::Bytes;
@@ -44,7 +45,7 @@ pub(crate) struct HistoryService {
 }
 
 /// The path in the form that the catalog has, and its names.
-pub(super) fn parse_path(path: &[u8]) -> Result<(Bytes, Vec<Name>), Status> {
+pub(super) fn parse_path(path: &[u8]) -> Result<(Bytes, Vec<Name>)> {
     crate::exports::check_path(path)?;
     let parts = Vec::from_iter(path.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b".")));
     let names = parts.iter().map(|part| Name::new(part.to_vec())).collect::<Result<_, _>>();
@@ -108,7 +109,7 @@ impl HistoryService {
         &self,
         state: &State,
         root: &SnapshotRoot,
-    ) -> Result<Option<(InodeId, Bytes)>, Status> {
+    ) -> Result<Option<(InodeId, Bytes)>> {
         if root.inode != 0 {
             let directory = convert::inode("root.inode", root.inode)?;
             let catalog = state.snapshots.catalog();
@@ -136,7 +137,7 @@ impl HistoryService {
         &self,
         questions: &[PastQuestion],
         snapshots: &[u32],
-    ) -> Result<Option<Vec<Option<PastAnswer>>>, Status> {
+    ) -> Result<Option<Vec<Option<PastAnswer>>>> {
         let mut failed = BTreeMap::new();
         let answers = self.ask_about_past(questions, &mut failed).await;
         if let Some((_, failure)) = failed.pop_first() {
@@ -175,7 +176,7 @@ impl History for HistoryService {
         &self,
         call: Call,
         request: CreateSnapshotRequest,
-    ) -> Result<CreateSnapshotReply, Status> {
+    ) -> Result<CreateSnapshotReply> {
         let CreateSnapshotRequest { root, name, nonce } = request;
         let root = convert::required("root", root)?;
         let name = Name::new(name)
@@ -206,11 +207,7 @@ impl History for HistoryService {
         Ok(creation_reply(result.map(|snapshot| info(snapshot, path))))
     }
 
-    async fn remove_snapshot(
-        &self,
-        _: Call,
-        request: RemoveSnapshotRequest,
-    ) -> Result<RemoveSnapshotReply, Status> {
+    async fn remove_snapshot(&self, _: Call, request: RemoveSnapshotRequest) -> Result<RemoveSnapshotReply> {
         let (handle, _, state) = self.confirmed(GroupId::ROOT).await?;
         let number = SnapshotNumber(request.number);
         if state.snapshots.catalog().record(number).is_some_and(|record| record.time.0 == request.time) {
@@ -219,11 +216,7 @@ impl History for HistoryService {
         Ok(RemoveSnapshotReply {})
     }
 
-    async fn list_snapshots(
-        &self,
-        call: Call,
-        request: ListSnapshotsRequest,
-    ) -> Result<ListSnapshotsReply, Status> {
+    async fn list_snapshots(&self, call: Call, request: ListSnapshotsRequest) -> Result<ListSnapshotsReply> {
         let (_, _, state) = self.confirmed(GroupId::ROOT).await?;
         let mut directory = None;
         let mut path = None;
@@ -243,19 +236,15 @@ impl History for HistoryService {
         Ok(reply)
     }
 
-    async fn set_schedule(&self, _: Call, request: SetScheduleRequest) -> Result<SetScheduleReply, Status> {
+    async fn set_schedule(&self, _: Call, request: SetScheduleRequest) -> Result<SetScheduleReply> {
         self.set_schedule(request).await.map(|()| SetScheduleReply {})
     }
 
-    async fn list_schedules(
-        &self,
-        _: Call,
-        request: ListSchedulesRequest,
-    ) -> Result<ListSchedulesReply, Status> {
+    async fn list_schedules(&self, _: Call, request: ListSchedulesRequest) -> Result<ListSchedulesReply> {
         self.list_schedules(request).await
     }
 
-    async fn read_past(&self, _: Call, request: ReadPastRequest) -> Result<ReadPastReply, Status> {
+    async fn read_past(&self, _: Call, request: ReadPastRequest) -> Result<ReadPastReply> {
         let questions = Vec::<PastQuestion>::from_bytes(&request.questions).unwrap_or_default();
         if !(1..=QUESTIONS_MAX).contains(&questions.iter().map(PastQuestion::weight).sum()) {
             return Err(Status::invalid(format!("questions: send 1 to {QUESTIONS_MAX} valid ones")));
@@ -277,7 +266,7 @@ question!(133 => CountBytes { numbers: BTreeSet<SnapshotNumber> } -> BTreeMap<Sn
 
 /// The bytes that each snapshot is the newest to need.
 impl Step for CountBytes {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         let Leader { leaders, state, .. } = leader;
         let bytes_by_snapshot = move || {
             let needed = state.undo.totals().filter_map(|(_, verdict, total)| match verdict {

@@ -1,7 +1,7 @@
 //! Collects the holdings of all groups, and corrects them by what the clients have reported to the root group.
 
-use crate::MetaServer;
 use crate::groups::{Leader, Proto, Question, question};
+use crate::{MetaServer, Result};
 use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::namespace::Name;
 use mooseng_meta_service::sessions::clients::ClientRecords;
@@ -15,7 +15,7 @@ use mooseng_net::proto::metadata::{ClientInfo, OpenFiles};
 use mooseng_net::rpc::Status;
 
 impl MetaServer {
-    pub(crate) async fn list_holdings(&self, subject: Subject) -> Result<ListHoldingsReply, Status> {
+    pub(crate) async fn list_holdings(&self, subject: Subject) -> Result<ListHoldingsReply> {
         let root = Leader::confirmed(&self.leaders, GroupId::ROOT).await?;
         let clients = root.handle.list_clients().await?;
         let mut question = HoldingsQuestion::default();
@@ -51,7 +51,7 @@ impl MetaServer {
     }
 
     /// A lookup in a session would recall the delegations on the path, and wait for a holder that hangs.
-    async fn resolve_path(&self, root: &State, path: &[u8]) -> Result<InodeId, Status> {
+    async fn resolve_path(&self, root: &State, path: &[u8]) -> Result<InodeId> {
         let missing = || Status::invalid("path: does not exist; for a removed file, see `mooseng file find`");
         let components = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
         let names: Result<Vec<_>, _> = components.map(|name| Name::new(name.to_vec())).collect();
@@ -99,7 +99,7 @@ question!(100 => ListHoldings { subject: Proto<HoldingsQuestion> } -> Proto<List
 
 /// Who holds an inode, or what a session holds in this group.
 impl Question for ListHoldings {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         Ok(Proto(leader.handle.list_holdings(self.subject.0).await?))
     }
 }

@@ -3,11 +3,11 @@
 //!
 //! An inode records its directories. A slice records no file, so that search visits the extents of all groups.
 
-use crate::MetaServer;
 use crate::backup::STATE_COST_BYTES;
 use crate::groups::{Leader, Proto, Question, question};
 use crate::health::RECORDS_MAX;
 use crate::namespace::Locate;
+use crate::{MetaServer, Result};
 use mooseng_core::id::{GroupId, InodeId, SliceId};
 use mooseng_meta_state::{SliceState, State};
 use mooseng_net::convert;
@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 const NAMES_MAX: usize = 1_000;
 
 /// The group that takes the step.
-fn group_of(state: &State, step: &Step) -> Result<GroupId, Status> {
+fn group_of(state: &State, step: &Step) -> Result<GroupId> {
     let inode = match step {
         Step::Files(search) => return Ok(GroupId(search.group).max(GroupId::ROOT)),
         Step::Parents(list) => convert::inode("inodes", list.inodes.first().copied().unwrap_or(0))?,
@@ -37,7 +37,7 @@ fn continue_with(step: Step) -> Option<FindReferencesRequest> {
 
 impl MetaServer {
     /// Logs name a rewritten slice by the ID of its parts. Only its own group knows the one that extents have.
-    async fn first_id(&self, root: &State, slice: SliceId) -> Result<u64, Status> {
+    async fn first_id(&self, root: &State, slice: SliceId) -> Result<u64> {
         let group = root.layout.slot_table().owner(slice.slot());
         if group == GroupId::ROOT {
             return Ok(root.data.first_id(slice).raw());
@@ -49,7 +49,7 @@ impl MetaServer {
     pub(crate) async fn find_references(
         &self,
         request: FindReferencesRequest,
-    ) -> Result<FindReferencesReply, Status> {
+    ) -> Result<FindReferencesReply> {
         let mut step = convert::required("step", request.step)?;
         let root = Leader::confirmed(&self.leaders, GroupId::ROOT).await?;
         if let Step::Files(SliceSearch { slice, group: 0, inode: 0, .. }) = &mut step {
@@ -70,14 +70,14 @@ question!(101 => FindReferences { request: Proto<FindReferencesRequest> } -> Pro
 
 /// Takes one step of a search.
 impl Question for FindReferences {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         let step = convert::required("step", self.request.0.step)?;
         let Leader { leaders, state, .. } = leader;
         leaders.env.compute(STATE_COST_BYTES, move || take_step(&state, step, RECORDS_MAX)).await.map(Proto)
     }
 }
 
-fn take_step(state: &State, step: Step, records_max: usize) -> Result<FindReferencesReply, Status> {
+fn take_step(state: &State, step: Step, records_max: usize) -> Result<FindReferencesReply> {
     if group_of(state, &step)? != state.layout.group() {
         return Err(Status::unavailable("a slot is moving between groups; try again"));
     }
@@ -88,7 +88,7 @@ fn take_step(state: &State, step: Step, records_max: usize) -> Result<FindRefere
     }
 }
 
-fn find_files(state: &State, search: SliceSearch, records_max: usize) -> Result<FindReferencesReply, Status> {
+fn find_files(state: &State, search: SliceSearch, records_max: usize) -> Result<FindReferencesReply> {
     let slice = convert::slice("slice", search.slice)?;
     let mut extents =
         state.extents_from(InodeId::from_raw(search.inode).unwrap_or(InodeId::UNUSED), search.offset);
@@ -138,11 +138,7 @@ fn find_parents(state: &State, inodes: Vec<InodeId>, records_max: usize) -> Find
     reply
 }
 
-fn find_names(
-    state: &State,
-    mut search: NameSearch,
-    records_max: usize,
-) -> Result<FindReferencesReply, Status> {
+fn find_names(state: &State, mut search: NameSearch, records_max: usize) -> Result<FindReferencesReply> {
     let mut reply = FindReferencesReply::default();
     let wanted = BTreeSet::from_iter(search.inodes.iter().copied());
     let entries =

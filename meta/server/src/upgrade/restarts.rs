@@ -1,6 +1,7 @@
 //! The leader's task that permits restarts. It runs only while a server waits.
 
 use super::UpgradeService;
+use crate::Result;
 use crate::groups::{Leader, Leadership, Question, SCAN_TIMEOUT, Share, question};
 use crate::health::Health;
 use crate::layout::HandOver;
@@ -160,7 +161,7 @@ impl Question for CountSlices {
     const TIMEOUT: Duration = SCAN_TIMEOUT;
     const LEADERSHIP: Leadership = Leadership::Informed;
 
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         let health = Health { leaders: leader.leaders.clone() };
         let pass = health.count_slices(leader.state.clone()).await;
         let pass = pass.map_err(Status::invalid)?;

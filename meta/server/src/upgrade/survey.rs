@@ -1,6 +1,7 @@
 //! Asks every member and chunk server for its build.
 
 use super::UpgradeService;
+use crate::Result;
 use crate::groups::{Leader, Proto, Question, put_question, question, read_answer};
 use futures::future::{join, join_all};
 use mooseng_core::env::Address;
@@ -17,7 +18,6 @@ use mooseng_net::proto::upgrade::{
     DescribeProcessRequest, GroupSurvey, ProcessClient, ProcessReport, ServerKind, SurveyId, SurveyedServer,
     SurveyedVoter,
 };
-use mooseng_net::rpc::Status;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ impl UpgradeService {
         &self,
         number: Option<u64>,
         timeout: Duration,
-    ) -> Result<(BuildSurvey, State), Status> {
+    ) -> Result<(BuildSurvey, State)> {
         let (_, view, state) = self.confirmed(GroupId::ROOT).await?;
         let (term, deadline) = (view.answer.term, self.now() + timeout);
         let request = &DescribeProcessRequest { survey: number.map(|number| SurveyId { term, number }) };
@@ -64,7 +64,7 @@ impl UpgradeService {
     }
 
     /// Fails if a server has joined since the survey began, or another one has led.
-    pub(super) async fn check_unchanged(&self, survey: &BuildSurvey) -> Result<(), Status> {
+    pub(super) async fn check_unchanged(&self, survey: &BuildSurvey) -> Result<()> {
         let (_, view, state) = self.leading().await?;
         let key = |server: &SurveyedServer| (server.server, server.replica);
         let is_same = self.all_servers(&view, &state).iter().map(key).eq(survey.servers.iter().map(key));
@@ -131,7 +131,7 @@ impl Question for Survey {
     /// A permit must follow its survey soon.
     const TIMEOUT: Duration = Duration::from_millis(400);
 
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         Ok(Proto(group_survey(leader.group, leader.leaders.identity.server, &leader.view)))
     }
 }

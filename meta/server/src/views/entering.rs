@@ -2,6 +2,7 @@
 //! the live ones from there. The ancestors of that time count, too. A root below an export must have been there since the snapshot.
 
 use super::{PAUSE, PAUSES_MAX, ViewReader};
+use crate::Result;
 use crate::groups::{Leader, Question, question, stay};
 use futures::future::try_join_all;
 use mooseng_core::env::sleep;
@@ -56,7 +57,7 @@ question!(120 => Ascend { ascents: Ascents } -> Ascents);
 
 /// Continues one user's ascents as far as this group can.
 impl Question for Ascend {
-    async fn answer(mut self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(mut self, leader: Leader<'_>) -> Result<Self::Answer> {
         self.ascents.advance(&leader.state);
         Ok(self.ascents)
     }
@@ -70,7 +71,7 @@ impl ViewReader {
         user: &User,
         directory: InodeId,
         mut snapshots: Vec<Snapshot>,
-    ) -> Result<Vec<(Snapshot, u32)>, Status> {
+    ) -> Result<Vec<(Snapshot, u32)>> {
         snapshots.retain(|snapshot| {
             directory.kind() == IdKind::Directory && snapshot.root.volume() == directory.volume()
         });
@@ -110,7 +111,7 @@ impl ViewReader {
     }
 
     /// Could the user reach the snapshot's root when it was taken?
-    async fn could_reach(&self, state: &State, user: &User, snapshot: &Snapshot) -> Result<bool, Status> {
+    async fn could_reach(&self, state: &State, user: &User, snapshot: &Snapshot) -> Result<bool> {
         // The state of another group than the root group has no catalog.
         let catalogs = [state.snapshots.catalog(), self.known_groups.catalog()];
         let Some(record) = catalogs.iter().find_map(|catalog| catalog.record(snapshot.number)) else {
@@ -134,7 +135,7 @@ impl ViewReader {
         user: &User,
         root: InodeId,
         directory: InodeId,
-    ) -> Result<Option<MoveTime>, Status> {
+    ) -> Result<Option<MoveTime>> {
         let mut ways = user.ways_to(root, directory);
         self.finish_ascents(state, user, &mut ways).await?;
         if !ways.is_empty() && !ways.iter().any(Ascent::has_arrived) {
@@ -145,7 +146,7 @@ impl ViewReader {
     }
 
     /// Asks all groups at which an ascent stands, until each has ended.
-    async fn finish_ascents(&self, state: &State, user: &User, ascents: &mut [Ascent]) -> Result<(), Status> {
+    async fn finish_ascents(&self, state: &State, user: &User, ascents: &mut [Ascent]) -> Result<()> {
         let mut pauses = 0;
         for _ in 0..ROUNDS_MAX {
             let mut places: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
@@ -186,7 +187,7 @@ impl ViewReader {
         group: GroupId,
         state: Option<&State>,
         mut question: Ascents,
-    ) -> Result<Ascents, Status> {
+    ) -> Result<Ascents> {
         if let Some(state) = state.filter(|state| state.layout.group() == group) {
             question.advance(state);
             return Ok(question);

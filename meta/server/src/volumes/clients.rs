@@ -3,6 +3,7 @@
 //! A held reply keeps its leases. To the client and to the lease table, it is a message that the network has delayed.
 
 use super::{PROPOSALS_MAX, volume_id};
+use crate::Result;
 use crate::groups::Leaders;
 use mooseng_core::delegation::LateTerms;
 use mooseng_core::env::timeout_at;
@@ -36,7 +37,7 @@ pub(crate) fn given_plan(
     replacements: Vec<u32>,
     op: &Op,
     is_operator: bool,
-) -> Result<Option<Box<Plan>>, Status> {
+) -> Result<Option<Box<Plan>>> {
     if replacements.len() > op.inodes().len() {
         return Err(Status::invalid("replacements: send at most one for each inode"));
     }
@@ -78,7 +79,7 @@ pub(crate) struct VolumeSafety {
 impl VolumeSafety {
     /// Proposes a change as often as that takes. [`Reply::Forwarded`] means that it still waits for other regions.
     /// If the client `accepts_unsafe` changes, a success does not wait for them: see [`Self::is_unsafe`].
-    pub(crate) async fn change_in_volume<F: Future<Output = Result<ChangeReply, Status>>>(
+    pub(crate) async fn change_in_volume<F: Future<Output = Result<ChangeReply>>>(
         &self,
         handle: &FileServiceHandle,
         volume: VolumeId,
@@ -86,7 +87,7 @@ impl VolumeSafety {
         mut client: ClientState,
         accepts_unsafe: bool,
         send: impl Fn(CommandKind, ClientState) -> F,
-    ) -> Result<ChangeReply, Status> {
+    ) -> Result<ChangeReply> {
         let began = self.now();
         let mut is_forwarded = false;
         for _ in 0..PROPOSALS_MAX {
@@ -143,7 +144,7 @@ impl VolumeSafety {
         asked: Option<InodeId>,
         reply: &ReadReply,
         deadline: Instant,
-    ) -> Result<(), Status> {
+    ) -> Result<()> {
         let ReadReply::Outcome(outcome, index, granted) = reply else { return Ok(()) };
         let found = match outcome {
             // `df` must answer during a cut.
@@ -174,7 +175,7 @@ impl VolumeSafety {
     }
 
     /// Waits until the trash of this state shows only safe changes of the inode.
-    pub(crate) async fn await_safe_trash(&self, state: &State, inode: InodeId) -> Result<(), Status> {
+    pub(crate) async fn await_safe_trash(&self, state: &State, inode: InodeId) -> Result<()> {
         let Some(volume) = plant!("trash-read-before-safe", inode.volume(), None) else { return Ok(()) };
         let handle = self.replicas.serving(state.layout.group())?;
         let shown = Shown { index: state.applied(), inodes: Some(vec![inode]), request: None };

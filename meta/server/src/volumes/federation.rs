@@ -1,7 +1,7 @@
 //! The root group's leader serves the record of the federation, and keeps the reports of its gateways in memory.
 
 use super::silences::Silences;
-use crate::MetaServer;
+use crate::{MetaServer, Result};
 use mooseng_core::id::GroupId;
 use mooseng_core::identity::{Certificate, Principal, Role};
 use mooseng_core::sync::{Mutex, MutexGuard};
@@ -98,7 +98,7 @@ impl MetaServer {
         &self,
         caller: &Principal,
         request: FederationRequest,
-    ) -> Result<FederationReply, Status> {
+    ) -> Result<FederationReply> {
         if !may_request(caller, &request) {
             return Err(Status::new(Code::Denied, format!("{caller} may not request this; an operator may")));
         }
@@ -147,7 +147,7 @@ impl MetaServer {
             .map(FederationCommand::ForgetGateway)
     }
 
-    pub(super) async fn describe_region(&self, caller: Role) -> Result<RegionReport, Status> {
+    pub(super) async fn describe_region(&self, caller: Role) -> Result<RegionReport> {
         let (_, _, state) = self.leading().await?;
         let federation = state.volumes.federation().cloned().unwrap_or_default();
 

@@ -1,6 +1,7 @@
 //! The images of volumes that other regions are loading. Each keeps a copy of the state until it is read or idle.
 
 use super::{BUSY, CalledVolume};
+use crate::Result;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use mooseng_core::env::Env;
@@ -8,7 +9,6 @@ use mooseng_core::id::VolumeId;
 use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::volumes::VolumeImage;
-use mooseng_net::rpc::Status;
 use mooseng_volume::{BATCH_BYTES_MAX, VolumeError, VolumeReply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -86,7 +86,7 @@ impl VolumeImages {
 }
 
 impl CalledVolume<'_> {
-    pub(super) async fn read_image(&self, image: u64, number: u64) -> Result<VolumeReply, Status> {
+    pub(super) async fn read_image(&self, image: u64, number: u64) -> Result<VolumeReply> {
         let env = &self.server.env;
         let tables = self.server.tables(self.group);
         let known = tables.volume_images.lock().piece(env, self.volume, image, number);

@@ -1,5 +1,6 @@
 //! Takes the place of the barrier for a snapshot in a volume.
 
+use crate::Result;
 use crate::groups::{Leader, question};
 use crate::snapshots::{CALL_TIMEOUT, Step};
 use crate::volumes::VolumeSafety;
@@ -26,7 +27,7 @@ question!(134 => RaiseVolume { number: SnapshotNumber, root: InodeId } -> bool);
 impl Step for RaiseVolume {
     const TIMEOUT: Duration = CALL_TIMEOUT;
 
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         let safety = VolumeSafety { leaders: leader.leaders.clone() };
         let Self { number, root } = self;
         let Leader { leaders, handle, state, .. } = leader;

@@ -1,6 +1,7 @@
 //! Moves the leadership of groups, for the operator and for [`LeaderBalancer`]. Only the root group's leader does.
 
 use super::{LayoutService, no_such_group, steps_max};
+use crate::Result;
 use crate::groups::{Leader, Question, question};
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
@@ -50,7 +51,7 @@ impl LayoutService {
     }
 
     /// Begins a handover, unless the server leads the group. Returns the server that has led so far.
-    pub(super) async fn move_leader(&self, group: GroupId, server: u64) -> Result<u64, Status> {
+    pub(super) async fn move_leader(&self, group: GroupId, server: u64) -> Result<u64> {
         let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
         if !root.layout.groups().any(|other| other == group) {
             return Err(no_such_group(group));
@@ -79,7 +80,7 @@ impl LayoutService {
         Ok(survey.leader)
     }
 
-    async fn hand_over(&self, group: GroupId, replica: u64) -> Result<(), Status> {
+    async fn hand_over(&self, group: GroupId, replica: u64) -> Result<()> {
         let target = ReplicaId(replica);
         if group != GroupId::ROOT {
             return self.ask(group, HandOver { target }).await;
@@ -92,7 +93,7 @@ question!(50 => HandOver { target: ReplicaId } -> ());
 
 /// Hands the leadership over to a replica.
 impl Question for HandOver {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         leader.refuse_root()?;
         Ok(leader.handle.ask(Lane::Report, |reply| Input::Transfer { target: self.target, reply }).await?)
     }

@@ -2,6 +2,7 @@
 //! The servers then join and leave, and each group's leader changes its voters.
 
 use super::{LayoutService, no_such_group, steps_max};
+use crate::Result;
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ServerId};
@@ -52,7 +53,7 @@ impl LayoutService {
         all.collect()
     }
 
-    async fn balance_replicas(&self, may_spread: bool) -> Result<(), Status> {
+    async fn balance_replicas(&self, may_spread: bool) -> Result<()> {
         let _alone = self.placing.lock().await;
         let (_, view, root) = self.leading().await?;
         if view.is_changing_voters {
@@ -75,7 +76,7 @@ impl LayoutService {
         Ok(())
     }
 
-    async fn commit_placement(&self, group: GroupId, placement: Option<Placement>) -> Result<(), Status> {
+    async fn commit_placement(&self, group: GroupId, placement: Option<Placement>) -> Result<()> {
         let servers = placement.as_ref().map_or("the voters of group 1".to_owned(), |placement| {
             format!(
                 "servers {}",
@@ -88,7 +89,7 @@ impl LayoutService {
     }
 
     /// Pins a group to some servers, or unpins it. Returns whether it has arrived.
-    pub(super) async fn place_group(&self, group: GroupId, named: &[u64]) -> Result<bool, Status> {
+    pub(super) async fn place_group(&self, group: GroupId, named: &[u64]) -> Result<bool> {
         let alone = self.placing.lock().await;
         let (_, view, root) = self.confirmed(GroupId::ROOT).await?;
         if group == GroupId::ROOT {
@@ -119,7 +120,7 @@ impl LayoutService {
     }
 }
 
-fn check_fit(server: ServerId, candidate: Option<&Candidate>) -> Result<(), Status> {
+fn check_fit(server: ServerId, candidate: Option<&Candidate>) -> Result<()> {
     let why = match candidate {
         None => "is no metadata server",
         Some(Candidate { is_leaving: true, .. }) => "is leaving",

@@ -1,6 +1,7 @@
 //! Takes groups through the stages of their [`Removal`]. The root group's leader does, and any later one goes on.
 
 use super::{LayoutService, no_such_group};
+use crate::Result;
 use crate::groups::{Leader, Question, Share, question};
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
@@ -58,7 +59,7 @@ impl LayoutService {
     }
 
     /// Begins to remove a group, or reports how far that has come.
-    pub(super) async fn remove_group(&self, group: GroupId) -> Result<RemoveGroupReply, Status> {
+    pub(super) async fn remove_group(&self, group: GroupId) -> Result<RemoveGroupReply> {
         let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
         if group == GroupId::ROOT {
             return Err(Status::invalid("group: every cluster has group 1; name another one"));
@@ -76,14 +77,14 @@ impl LayoutService {
         })
     }
 
-    async fn advance_removal(&self, group: GroupId, from: Option<Removal>, news: &str) -> Result<(), Status> {
+    async fn advance_removal(&self, group: GroupId, from: Option<Removal>, news: &str) -> Result<()> {
         self.commit_layout(LayoutCommand::AdvanceRemoval { group, from }.into()).await?;
         self.env.note(Event::Info(format!("group {} {news}", group.0)));
         Ok(())
     }
 
     /// `failures` counts the group's orders that have failed in a row.
-    async fn continue_removal(&self, group: GroupId, failures: &mut usize) -> Result<(), Status> {
+    async fn continue_removal(&self, group: GroupId, failures: &mut usize) -> Result<()> {
         let (_, view, root) = self.leading().await?;
         let stage = root.layout.removal(group);
         match stage {
@@ -132,7 +133,7 @@ question!(51 => Close -> Share<Vec<u64>>);
 
 /// Closes a group that has nothing left. Returns its epoch of each slot, or none while it is open.
 impl Question for Close {
-    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer> {
         leader.refuse_root()?;
         let mut share = leader.share(Vec::new());
         let Leader { handle, mut state, .. } = leader;
