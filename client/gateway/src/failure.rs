@@ -8,6 +8,8 @@ use mooseng_volume::VolumeError;
 
 const TEXT_CHARS_MAX: usize = 300;
 
+pub(crate) type Result<T, E = Failure> = std::result::Result<T, E>;
+
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// A leader or a peer has decided this.

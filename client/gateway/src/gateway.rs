@@ -1,7 +1,7 @@
 //! What all tasks of a gateway share.
 
 use crate::GatewayConfig;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::link::{Lane, Link};
 use crate::members::member_in;
 use crate::tasks::Signal;
@@ -80,7 +80,7 @@ impl Gateway {
         self.config.routes.get(address).unwrap_or(address).clone()
     }
 
-    pub(crate) fn link(&self, region: RegionId) -> Result<Arc<Link>, Failure> {
+    pub(crate) fn link(&self, region: RegionId) -> Result<Arc<Link>> {
         let link = self.links.lock().get(&region).cloned();
         link.ok_or_else(|| Failure::unavailable(format!("there is no link to {}", self.view().name(region))))
     }
@@ -98,7 +98,7 @@ impl Gateway {
         self.volumes.lock().values().filter_map(Weak::upgrade).collect()
     }
 
-    pub(crate) async fn federate(&self, request: FederationRequest) -> Result<Arc<View>, Failure> {
+    pub(crate) async fn federate(&self, request: FederationRequest) -> Result<Arc<View>> {
         let _turn = self.federating.lock().await;
         let session = self.worker.current().await?;
         let view = Arc::new(View::after(&self.env, &session, &request).await?);
@@ -114,16 +114,16 @@ impl Gateway {
         Ok(view)
     }
 
-    pub(crate) async fn fresh_view(&self) -> Result<Arc<View>, Failure> {
+    pub(crate) async fn fresh_view(&self) -> Result<Arc<View>> {
         self.federate(FederationRequest::Get).await
     }
 
-    pub(crate) async fn command(&self, command: FederationCommand) -> Result<Arc<View>, Failure> {
+    pub(crate) async fn command(&self, command: FederationCommand) -> Result<Arc<View>> {
         self.federate(FederationRequest::Command(command)).await
     }
 
     /// Adopting ends the trust in ambiguous regions. Any region can forge a table, so that must remove no member.
-    pub(crate) async fn adopt(&self, table: FederationTable) -> Result<Arc<View>, Failure> {
+    pub(crate) async fn adopt(&self, table: FederationTable) -> Result<Arc<View>> {
         let view = self.fresh_view().await?;
         let ambiguous = Vec::from_iter(view.table()?.ambiguous_regions(&table));
         for region in plant!("table-displaces-member", ambiguous, Vec::new()) {
@@ -140,7 +140,7 @@ impl Gateway {
     }
 
     /// Edits the table at its home, and adopts the result.
-    pub(crate) async fn edit(&self, edit: TableEdit) -> Result<Arc<View>, Failure> {
+    pub(crate) async fn edit(&self, edit: TableEdit) -> Result<Arc<View>> {
         let view = self.fresh_view().await?;
         let home = view.table()?.position.epoch.home;
         if home == view.region() {

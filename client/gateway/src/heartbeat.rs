@@ -3,7 +3,7 @@
 //! Only a reply shows that a peer is alive. A peer that can call but cannot be called supplies nothing.
 
 use crate::cadence;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::gateway::Gateway;
 use crate::link::{Endpoint, Lane, Link, SILENCE_MAX};
 use crate::members::admits;
@@ -75,7 +75,7 @@ async fn exchange(
     link: Arc<Link>,
     endpoint: Arc<Endpoint>,
     heartbeat: Heartbeat,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let sent_at = gateway.now();
     let body = plain(&heartbeat);
     let bytes_sent = body.len();
@@ -167,7 +167,7 @@ pub(crate) async fn exchange_descriptions(gateway: Arc<Gateway>, link: Arc<Link>
     }
 }
 
-async fn describe(gateway: &Gateway, link: &Link, exchanged: &mut Exchanged) -> Result<(), Failure> {
+async fn describe(gateway: &Gateway, link: &Link, exchanged: &mut Exchanged) -> Result<()> {
     let view = gateway.view();
     if exchanged.own_addresses != view.contact.gateways {
         link.call_any(&PeerRequest::Addresses(view.contact.gateways.clone())).await?;

@@ -2,7 +2,7 @@
 //!
 //! A link may be slow or limited, so a call has a long deadline. It fails early when heartbeats get no replies.
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::packing::{decode, pack, unpack};
 use crate::rate::Rate;
 use crate::tasks::{Signal, race};
@@ -203,7 +203,7 @@ impl Link {
     }
 
     /// The first healthy gateway. All callers choose the same one, so its rate limit is that of the link.
-    pub(crate) fn endpoint(&self, volume: Option<VolumeId>) -> Result<Arc<Endpoint>, Failure> {
+    pub(crate) fn endpoint(&self, volume: Option<VolumeId>) -> Result<Arc<Endpoint>> {
         let reachable = self.reachable();
         let latest = reachable.iter().map(|endpoint| endpoint.reachable_until()).max().unwrap_or_default();
         let late_after = self.state().interval + LATE_AFTER;
@@ -215,13 +215,13 @@ impl Link {
         best.ok_or_else(|| self.silent())
     }
 
-    pub(crate) async fn call(&self, lane: Lane, request: &PeerRequest) -> Result<PeerReply, Failure> {
+    pub(crate) async fn call(&self, lane: Lane, request: &PeerRequest) -> Result<PeerReply> {
         let endpoint = self.endpoint(volume_call(request).map(|(volume, _)| volume))?;
         self.call_at(&endpoint, lane, request).await
     }
 
     /// Asks all gateways at once, and returns the first success.
-    pub(crate) async fn call_any(&self, request: &PeerRequest) -> Result<PeerReply, Failure> {
+    pub(crate) async fn call_any(&self, request: &PeerRequest) -> Result<PeerReply> {
         let endpoints = self.reachable();
         let calls = endpoints.iter().map(|endpoint| self.call_at(endpoint, Lane::Control, request));
         let calls = Vec::from_iter(calls.map(Box::pin));
@@ -237,7 +237,7 @@ impl Link {
         endpoint: &Endpoint,
         lane: Lane,
         request: &PeerRequest,
-    ) -> Result<PeerReply, Failure> {
+    ) -> Result<PeerReply> {
         let (head, body) = pack(&self.env, request.to_bytes()).await;
         // Bulk requests are small. They must not wait behind the data that the other region fetches.
         self.pace(lane.min(Lane::Urgent), None, body.len()).await;

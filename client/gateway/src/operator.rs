@@ -3,7 +3,7 @@
 mod token;
 mod volumes;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::orders::volume_of;
 use crate::packing::{decode_report, plain};
 use crate::view::View;
@@ -148,7 +148,7 @@ impl Operator {
         }
     }
 
-    async fn ask_gateway(&self, order: &Order) -> Result<OrderReply, Failure> {
+    async fn ask_gateway(&self, order: &Order) -> Result<OrderReply> {
         let view = View::after(&self.env, &self.session, &FederationRequest::Get).await?;
         let gateway = volume_of(order).map_or(view.live_gateways.first(), |volume| view.driver(volume));
         let gateway = gateway.ok_or_else(|| Failure::unavailable(NO_GATEWAY))?;

@@ -6,7 +6,7 @@ mod joining;
 mod members;
 mod verify;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::gateway::Gateway;
 use crate::tasks::{Signal, Task, race};
 use crate::volume::{PAUSE, Volume};
@@ -163,7 +163,7 @@ async fn attempt(
     order: &Order,
     running: &Running,
     memory: &mut Memory,
-) -> Result<OrderReply, Failure> {
+) -> Result<OrderReply> {
     match order {
         Order::Join { name, secret, authority, gateways } => {
             joining::join(gateway, name, *secret, *authority, gateways).await?

@@ -3,7 +3,7 @@
 mod calls;
 mod relay;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::gateway::Gateway;
 use crate::heartbeat;
 use crate::link::{CALL_MAX, Lane, Link, volume_call};
@@ -125,11 +125,7 @@ impl wire::Gateway for Service {
 }
 
 /// Returns the reply, and the lane that decides how long it waits for the rate limit.
-async fn answer(
-    gateway: &Gateway,
-    caller: RegionId,
-    request: PeerRequest,
-) -> Result<(PeerReply, Lane), Failure> {
+async fn answer(gateway: &Gateway, caller: RegionId, request: PeerRequest) -> Result<(PeerReply, Lane)> {
     let view = match request {
         PeerRequest::Volume { volume, call } => {
             let volume = gateway.volume(volume)?;
@@ -166,7 +162,7 @@ async fn answer(
 }
 
 /// Only a volume's own regions alter its entry.
-fn check_edit(view: &View, caller: RegionId, edit: &TableEdit) -> Result<(), Failure> {
+fn check_edit(view: &View, caller: RegionId, edit: &TableEdit) -> Result<()> {
     let nonce = match edit {
         TableEdit::PutVolume(entry) => entry.nonce,
         TableEdit::RemoveVolume(key) => key.nonce,
@@ -181,7 +177,7 @@ fn check_edit(view: &View, caller: RegionId, edit: &TableEdit) -> Result<(), Fai
 }
 
 /// The caller is anonymous. Without a token, it causes no call to the metadata servers.
-async fn admit(gateway: &Gateway, joiner: Joiner) -> Result<FederationReply, Failure> {
+async fn admit(gateway: &Gateway, joiner: Joiner) -> Result<FederationReply> {
     let Joiner { secret, name, contact } = joiner;
     let hash = *blake3::hash(&secret).as_bytes();
     let known = gateway.view_changed.until(|| gateway.view().federation.tokens.contains_key(&hash));

@@ -1,6 +1,6 @@
 //! What the root group's leader has last said about this region.
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use mooseng_client::Session;
 use mooseng_core::codec::Field;
 use mooseng_core::env::Env;
@@ -20,11 +20,7 @@ pub(crate) struct View {
 }
 
 impl View {
-    pub(crate) async fn after(
-        env: &Env,
-        session: &Session,
-        request: &FederationRequest,
-    ) -> Result<Self, Failure> {
+    pub(crate) async fn after(env: &Env, session: &Session, request: &FederationRequest) -> Result<Self> {
         match session.federate(request).await? {
             FederationReply::Current { federation, mut contact, live_gateways } => {
                 // A cluster under an outside CA has none in its state.
@@ -42,7 +38,7 @@ impl View {
         self.federation.region
     }
 
-    pub(crate) fn table(&self) -> Result<&FederationTable, Failure> {
+    pub(crate) fn table(&self) -> Result<&FederationTable> {
         let remedy = "this cluster is no region yet; run `mooseng region init` or `mooseng region join`";
         self.federation.table.as_ref().ok_or_else(|| Failure::refused(remedy))
     }
@@ -52,7 +48,7 @@ impl View {
     }
 
     /// The table for another region. Its entries date from the joins, so this puts in today's contacts.
-    pub(crate) fn current_table(&self) -> Result<FederationTable, Failure> {
+    pub(crate) fn current_table(&self) -> Result<FederationTable> {
         let mut table = self.table()?.clone();
         for (region, entry) in &mut table.regions {
             if *region == self.region() {

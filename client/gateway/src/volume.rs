@@ -16,7 +16,7 @@ mod upload;
 
 use crate::cadence::{has_new_role, is_awaited};
 use crate::election::Election;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::gateway::Gateway;
 use crate::link::Lane;
 use crate::members::{Observation, Observations, admits, may_use};
@@ -291,7 +291,7 @@ impl Volume {
         }
     }
 
-    async fn call_with(&self, session: &Session, request: VolumeRequest) -> Result<VolumeReply, Failure> {
+    async fn call_with(&self, session: &Session, request: VolumeRequest) -> Result<VolumeReply> {
         match session.call_volume(self.key.id, &request).await? {
             VolumeReply::Failed(error) => Err(error.into()),
             reply => Ok(reply),
@@ -299,48 +299,48 @@ impl Volume {
     }
 
     /// Calls the volume's leader in this region.
-    pub(crate) async fn call(&self, request: VolumeRequest) -> Result<VolumeReply, Failure> {
+    pub(crate) async fn call(&self, request: VolumeRequest) -> Result<VolumeReply> {
         let session = self.gateway.worker.current().await?;
         self.call_with(&session, request).await
     }
 
-    async fn watch(&self, token: u64, wait_ms: u16) -> Result<Arc<Work>, Failure> {
+    async fn watch(&self, token: u64, wait_ms: u16) -> Result<Arc<Work>> {
         match self.call(VolumeRequest::Watch { token, wait_ms }).await? {
             VolumeReply::Work(work) if work.status.progress.volume == self.key => Ok(Arc::from(work)),
             _ => Err(VolumeError::Unknown.into()),
         }
     }
 
-    pub(crate) async fn query(&self, query: VolumeQuery) -> Result<VolumeReply, Failure> {
+    pub(crate) async fn query(&self, query: VolumeQuery) -> Result<VolumeReply> {
         self.call(VolumeRequest::Query(query)).await
     }
 
-    pub(crate) async fn status(&self) -> Result<MemberStatus, Failure> {
+    pub(crate) async fn status(&self) -> Result<MemberStatus> {
         match self.query(VolumeQuery::Status).await? {
             VolumeReply::Status(status) if status.progress.volume == self.key => Ok(*status),
             _ => Err(VolumeError::Unknown.into()),
         }
     }
 
-    pub(crate) async fn command(&self, command: VolumeCommand) -> Result<Progress, Failure> {
+    pub(crate) async fn command(&self, command: VolumeCommand) -> Result<Progress> {
         progress_of(self.call(VolumeRequest::Command(command)).await?)
     }
 
-    pub(crate) async fn step(&self, command: MemberCommand) -> Result<Progress, Failure> {
+    pub(crate) async fn step(&self, command: MemberCommand) -> Result<Progress> {
         self.command(VolumeCommand::Member(command)).await
     }
 
-    pub(crate) async fn set_phase(&self, phase: Phase) -> Result<Progress, Failure> {
+    pub(crate) async fn set_phase(&self, phase: Phase) -> Result<Progress> {
         self.step(MemberCommand::SetPhase(phase)).await
     }
 
     /// Does nothing if the member has advanced since `seen`.
-    async fn begin_resync(&self, seen: &Progress) -> Result<Progress, Failure> {
+    async fn begin_resync(&self, seen: &Progress) -> Result<Progress> {
         self.step(MemberCommand::Resync { phase: seen.phase.clone(), position: seen.position }).await
     }
 
     /// Resyncs because the source has dropped what the member needs.
-    async fn restart_resync(&self, status: &MemberStatus) -> Result<(), Failure> {
+    async fn restart_resync(&self, status: &MemberStatus) -> Result<()> {
         self.begin_resync(&status.progress).await?;
         self.state().setbacks.on_restart();
         Ok(())
@@ -367,21 +367,16 @@ impl Volume {
         self.state().stalls.reason(self.now(), &work.status.progress.vector)
     }
 
-    async fn stop(&self, reason: String) -> Result<Progress, Failure> {
+    async fn stop(&self, reason: String) -> Result<Progress> {
         self.env().note(Event::Note(format!("volume {} stops merging: {reason}", self.key.id.get())));
         self.set_phase(Phase::Stopped { reason }).await
     }
 
-    pub(crate) async fn call_peer(
-        &self,
-        region: RegionId,
-        lane: Lane,
-        call: PeerCall,
-    ) -> Result<PeerReply, Failure> {
+    pub(crate) async fn call_peer(&self, region: RegionId, lane: Lane, call: PeerCall) -> Result<PeerReply> {
         self.route(region)?.call(lane, call).await
     }
 
-    pub(crate) async fn status_of(&self, region: RegionId) -> Result<MemberStatus, Failure> {
+    pub(crate) async fn status_of(&self, region: RegionId) -> Result<MemberStatus> {
         match self.call_peer(region, Lane::Urgent, PeerCall::Status).await? {
             PeerReply::Volume(VolumeReply::Status(status)) if status.region == region => Ok(*status),
             _ => Err(Failure::unexpected()),
@@ -408,7 +403,7 @@ impl Volume {
     }
 }
 
-fn progress_of(reply: VolumeReply) -> Result<Progress, Failure> {
+fn progress_of(reply: VolumeReply) -> Result<Progress> {
     match reply {
         VolumeReply::Progress(progress) => Ok(*progress),
         _ => Err(Failure::unexpected()),
@@ -435,7 +430,7 @@ impl BusyWait {
     const ATTEMPTS_MAX: u32 = 100;
 
     /// Returns when the step should be repeated. Any other failure than `Busy` is passed on.
-    async fn after(&mut self, env: &Env, failure: Failure) -> Result<(), Failure> {
+    async fn after(&mut self, env: &Env, failure: Failure) -> Result<()> {
         self.attempts += 1;
         if failure != Failure::Volume(VolumeError::Busy) || self.attempts > Self::ATTEMPTS_MAX {
             return Err(failure);

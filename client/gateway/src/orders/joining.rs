@@ -1,6 +1,6 @@
 //! The orders that call a region before it is trusted. A fingerprint from the operator identifies it.
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::gateway::Gateway;
 use crate::link::Lane;
 use crate::packing::{decode, plain};
@@ -21,7 +21,7 @@ pub(super) async fn join(
     secret: [u8; 32],
     authority: Fingerprint,
     addresses: &[Address],
-) -> Result<(), Failure> {
+) -> Result<()> {
     let view = gateway.fresh_view().await?;
     if find(gateway, &view.contact.authorities, authority).is_some() {
         return Err(Failure::refused(
@@ -52,11 +52,7 @@ pub(super) async fn join(
 }
 
 /// Replaces a region's CAs with this one. Its heartbeats then announce the others.
-pub(super) async fn trust(
-    gateway: &Gateway,
-    region: RegionId,
-    authority: Fingerprint,
-) -> Result<(), Failure> {
+pub(super) async fn trust(gateway: &Gateway, region: RegionId, authority: Fingerprint) -> Result<()> {
     let view = gateway.fresh_view().await?;
     let known = view
         .peer(region)
@@ -85,7 +81,7 @@ async fn call(
     authority: Fingerprint,
     method: &'static Method,
     body: Body,
-) -> Result<Bytes, Failure> {
+) -> Result<Bytes> {
     let config = ChannelConfig { anonymous: Some(authority), ..Lane::Control.config() };
     let mut last = Failure::refused("the region has no gateway");
     for address in addresses {

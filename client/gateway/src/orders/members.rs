@@ -2,7 +2,7 @@
 
 use super::Running;
 use crate::election::{is_working_home, next_epoch, voters};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::link::{CONNECT_MAX, Lane, SILENCE_MAX};
 use crate::members::{find_strangers, member_in, other_regions};
 use crate::ring::{can_relay, has_forked, has_known};
@@ -34,16 +34,16 @@ fn waits(volume: &Volume, region: RegionId, why: impl std::fmt::Display) -> Fail
 }
 
 /// A peer may refuse only because it has not heard of this member yet, so the order waits.
-async fn peer_status(volume: &Volume, region: RegionId) -> Result<MemberStatus, Failure> {
+async fn peer_status(volume: &Volume, region: RegionId) -> Result<MemberStatus> {
     volume.status_of(region).await.map_err(|failure| waits(volume, region, failure))
 }
 
-async fn peer_statuses(volume: &Volume, own: &MemberStatus) -> Result<Vec<MemberStatus>, Failure> {
+async fn peer_statuses(volume: &Volume, own: &MemberStatus) -> Result<Vec<MemberStatus>> {
     let calls = Vec::from_iter(other_regions(own).into_iter().map(|region| peer_status(volume, region)));
     try_join_all(calls).await
 }
 
-pub(super) fn require_part(volume: &Volume, member: &MemberStatus) -> Result<(), Failure> {
+pub(super) fn require_part(volume: &Volume, member: &MemberStatus) -> Result<()> {
     match member.progress.phase {
         Phase::Active | Phase::Leaving => Ok(()),
         Phase::Restored | Phase::Stopped { .. } => {
@@ -54,7 +54,7 @@ pub(super) fn require_part(volume: &Volume, member: &MemberStatus) -> Result<(),
     }
 }
 
-fn require_data(volume: &Volume, member: &MemberStatus) -> Result<(), Failure> {
+fn require_data(volume: &Volume, member: &MemberStatus) -> Result<()> {
     if member.progress.lacks_data && member.limits.cache_bytes_max.is_none() {
         let why = "has not fetched all data; if that lasts, its disks may be full";
         return Err(waits(volume, member.region, why));
@@ -62,7 +62,7 @@ fn require_data(volume: &Volume, member: &MemberStatus) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(super) async fn sync(volume: &Volume, target: &mut Option<SyncTarget>) -> Result<(), Failure> {
+pub(super) async fn sync(volume: &Volume, target: &mut Option<SyncTarget>) -> Result<()> {
     let own = volume.status().await?;
     let mut members = peer_statuses(volume, &own).await?;
     members.push(own.clone());
@@ -86,11 +86,7 @@ pub(super) async fn sync(volume: &Volume, target: &mut Option<SyncTarget>) -> Re
     Err(waits(volume, behind.region, "has not merged all changes"))
 }
 
-pub(super) async fn configure(
-    volume: &Volume,
-    settings: &Settings,
-    is_made: &mut bool,
-) -> Result<(), Failure> {
+pub(super) async fn configure(volume: &Volume, settings: &Settings, is_made: &mut bool) -> Result<()> {
     let own = volume.status().await?;
     if own.settings == *settings {
         return Ok(());
@@ -115,7 +111,7 @@ pub(super) struct Removal<'a> {
 
 impl Removal<'_> {
     /// A member must not become read-only after its operator has given up, or has taken it back.
-    fn require_wanted(&self, volume: &Volume) -> Result<(), Failure> {
+    fn require_wanted(&self, volume: &Volume) -> Result<()> {
         if *self.has_begun {
             Err(Failure::refused("the region has joined again; to remove it, repeat this command"))
         } else if self.running.is_awaited(volume.now()) {
@@ -131,7 +127,7 @@ pub(super) async fn remove(
     region: RegionId,
     is_forced: bool,
     removal: Removal<'_>,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let own = volume.status().await?;
     if region == own.region {
         return leave(volume, &own, is_forced, removal).await;
@@ -172,7 +168,7 @@ pub(super) async fn remove(
     Ok(())
 }
 
-fn refuse_last_copy(own: &MemberStatus, region: RegionId) -> Result<(), Failure> {
+fn refuse_last_copy(own: &MemberStatus, region: RegionId) -> Result<()> {
     if own.members.values().all(|peer| peer.region == region || peer.is_cache) {
         return Err(Failure::refused(LAST_COPY));
     }
@@ -186,7 +182,7 @@ fn is_active_and_full(member: &MemberStatus) -> bool {
 }
 
 /// Writes end in the leaver only if its removal can end, too.
-fn require_other_copy(members: &[MemberStatus], leaver: RegionId) -> Result<(), Failure> {
+fn require_other_copy(members: &[MemberStatus], leaver: RegionId) -> Result<()> {
     if members.iter().any(|member| member.region != leaver && is_active_and_full(member)) {
         Ok(())
     } else {
@@ -194,7 +190,7 @@ fn require_other_copy(members: &[MemberStatus], leaver: RegionId) -> Result<(), 
     }
 }
 
-fn refuse_home(own: &MemberStatus, region: RegionId) -> Result<(), Failure> {
+fn refuse_home(own: &MemberStatus, region: RegionId) -> Result<()> {
     if own.mode != Mode::Convergent && own.progress.promised.home == region {
         // `promote` may end before this member hears of the takeover.
         if own.successor.is_some() {
@@ -206,7 +202,7 @@ fn refuse_home(own: &MemberStatus, region: RegionId) -> Result<(), Failure> {
 }
 
 /// Waits until nothing is lost with the leaver.
-fn require_stable(volume: &Volume, leaver: &MemberStatus, members: &[MemberStatus]) -> Result<(), Failure> {
+fn require_stable(volume: &Volume, leaver: &MemberStatus, members: &[MemberStatus]) -> Result<()> {
     let own = &leaver.progress;
     let others = || members.iter().filter(|member| member.region != leaver.region);
     if let Some(member) =
@@ -238,12 +234,7 @@ fn is_removed_by(own: &MemberStatus, region: RegionId) -> bool {
 }
 
 /// Removes this region's own member. Another member makes that change.
-async fn leave(
-    volume: &Volume,
-    own: &MemberStatus,
-    is_forced: bool,
-    removal: Removal<'_>,
-) -> Result<(), Failure> {
+async fn leave(volume: &Volume, own: &MemberStatus, is_forced: bool, removal: Removal<'_>) -> Result<()> {
     *removal.has_begun |= own.progress.phase == Phase::Leaving;
     let mut members = Vec::new();
     let mut regions = other_regions(own);
@@ -298,7 +289,7 @@ async fn leave(
 }
 
 /// Takes a leaving member back. It may not have heard of its removal, so it asks all that could have made that.
-pub(super) async fn stay(volume: &Volume) -> Result<(), Failure> {
+pub(super) async fn stay(volume: &Volume) -> Result<()> {
     let own = volume.status().await?;
     if own.progress.phase != Phase::Leaving {
         return Ok(());
@@ -322,11 +313,7 @@ pub(super) async fn stay(volume: &Volume) -> Result<(), Failure> {
     volume.set_phase(Phase::Active).await.map(drop)
 }
 
-pub(super) async fn promote(
-    volume: &Volume,
-    is_forced: bool,
-    target: &mut Option<Position>,
-) -> Result<(), Failure> {
+pub(super) async fn promote(volume: &Volume, is_forced: bool, target: &mut Option<Position>) -> Result<()> {
     let mut own = volume.status().await?;
     if own.limits.cache_bytes_max.is_some() {
         return Err(Failure::refused("this region has only a cache of the volume; promote a full member"));
@@ -374,7 +361,7 @@ async fn answering_peers(volume: &Volume, own: &MemberStatus) -> Vec<MemberStatu
 }
 
 /// The members that a forced promotion must not take for lost.
-async fn surviving_peers(volume: &Volume, own: &MemberStatus) -> Result<Vec<MemberStatus>, Failure> {
+async fn surviving_peers(volume: &Volume, own: &MemberStatus) -> Result<Vec<MemberStatus>> {
     // A gateway that has just started would take all peers for silent.
     if volume.now() < volume.gateway.started_at + LOST_AFTER {
         return Err(Failure::unavailable("the gateway has just started"));
@@ -398,14 +385,14 @@ async fn surviving_peers(volume: &Volume, own: &MemberStatus) -> Result<Vec<Memb
 }
 
 /// A resync returns to the old copy only if no active member can complete it.
-async fn require_no_source(volume: &Volume, own: &MemberStatus) -> Result<(), Failure> {
+async fn require_no_source(volume: &Volume, own: &MemberStatus) -> Result<()> {
     let peers = surviving_peers(volume, own).await?;
     peers.iter().find(|peer| is_active_and_full(peer)).map_or(Ok(()), |peer| {
         Err(waits(volume, peer.region, "is active, and this region resyncs; promote that region instead"))
     })
 }
 
-async fn force(volume: &Volume, own: &MemberStatus) -> Result<(), Failure> {
+async fn force(volume: &Volume, own: &MemberStatus) -> Result<()> {
     let mut peers = surviving_peers(volume, own).await?;
     let mut epoch = next_epoch(own, &volume.heard());
     epoch.number =
@@ -454,11 +441,7 @@ async fn force(volume: &Volume, own: &MemberStatus) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(super) async fn resync(
-    volume: &Volume,
-    source: Option<RegionId>,
-    has_begun: &mut bool,
-) -> Result<(), Failure> {
+pub(super) async fn resync(volume: &Volume, source: Option<RegionId>, has_begun: &mut bool) -> Result<()> {
     let own = volume.status().await?;
     if !*has_begun {
         if source == Some(own.region) || is_working_home(&own) {
@@ -483,7 +466,7 @@ pub(super) async fn resync(
 }
 
 /// After a forced promotion, the nearest region may still have the history that the operator has given up.
-async fn require_one_history(volume: &Volume, own: &MemberStatus) -> Result<(), Failure> {
+async fn require_one_history(volume: &Volume, own: &MemberStatus) -> Result<()> {
     let Some(regions) = find_strangers(&answering_peers(volume, own).await) else { return Ok(()) };
     let view = volume.gateway.view();
     let [first, second] = regions.map(|region| view.name(region));

@@ -1,7 +1,7 @@
 //! Compares this member's tree with each other member's, one page at a time and at equal vectors.
 
 use super::members::require_part;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::link::Lane;
 use crate::members::{is_cache, other_regions};
 use crate::packing::hash;
@@ -28,7 +28,7 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
-    pub(super) async fn run(&mut self, volume: &Volume, with_data: bool) -> Result<OrderReply, Failure> {
+    pub(super) async fn run(&mut self, volume: &Volume, with_data: bool) -> Result<OrderReply> {
         let own = volume.status().await?;
         require_part(volume, &own)?;
         if with_data && own.limits.cache_bytes_max.is_some() {
@@ -45,12 +45,7 @@ impl Comparison {
         Ok(OrderReply::Differences(self.differences.iter().copied().collect()))
     }
 
-    async fn compare_page(
-        &mut self,
-        volume: &Volume,
-        region: RegionId,
-        with_data: bool,
-    ) -> Result<(), Failure> {
+    async fn compare_page(&mut self, volume: &Volume, region: RegionId, with_data: bool) -> Result<()> {
         let after = self.cursor.filter(|(other, _)| *other == region).map(|(_, inode)| inode);
         let remote = volume.call_peer(region, Lane::Bulk, PeerCall::Digests { after });
         let (local, remote) = try_join(volume.query(VolumeQuery::Digests { after }), remote).await?;
@@ -98,7 +93,7 @@ async fn compare_data(
     volume: &Volume,
     region: RegionId,
     files: Vec<InodeDigest>,
-) -> Result<BTreeSet<InodeId>, Failure> {
+) -> Result<BTreeSet<InodeId>> {
     let mut different = BTreeSet::<InodeId>::new();
     let mut reads = FuturesUnordered::new();
     for file in files {
@@ -125,7 +120,7 @@ async fn compare_piece(
     file: InodeId,
     version: Version,
     range: ByteRange,
-) -> Result<Option<InodeId>, Failure> {
+) -> Result<Option<InodeId>> {
     let source = Source::File { file, version };
     let asking = async {
         let known = Some(hash(volume.env(), volume.read(source, range).await?).await);

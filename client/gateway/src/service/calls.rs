@@ -1,6 +1,6 @@
 //! Checks and answers another region's calls about one volume.
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::link::Lane;
 use crate::members::{admits, is_cache, may_use, member_in};
 use crate::packing::hash;
@@ -12,11 +12,7 @@ use mooseng_volume::{
     VolumeReply, VolumeRequest,
 };
 
-pub(super) async fn answer(
-    volume: &Volume,
-    caller: RegionId,
-    call: PeerCall,
-) -> Result<(PeerReply, Lane), Failure> {
+pub(super) async fn answer(volume: &Volume, caller: RegionId, call: PeerCall) -> Result<(PeerReply, Lane)> {
     let status = match volume.recent_work() {
         Some(work) if check(&work.status, caller, &call).is_ok() => work.status.clone(),
         // The caller may have entered just now.
@@ -87,7 +83,7 @@ async fn execute(
     status: &MemberStatus,
     caller: RegionId,
     call: PeerCall,
-) -> Result<PeerReply, Failure> {
+) -> Result<PeerReply> {
     let progress = match call {
         PeerCall::Progress => status.progress.clone(),
         PeerCall::Status => return volume.query(VolumeQuery::Status).await.map(PeerReply::Volume),

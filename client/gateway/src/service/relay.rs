@@ -3,7 +3,7 @@
 //! The origin takes each decision for the target's, and may stop or resync. So a refusal to relay is never a decision.
 
 use super::calls;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::link::Lane;
 use crate::members::{admits, member_in};
 use crate::volume::Volume;
@@ -19,7 +19,7 @@ pub(super) async fn pass_on(
     origin: RegionId,
     target: RegionId,
     call: Box<PeerCall>,
-) -> Result<(PeerReply, Lane), Failure> {
+) -> Result<(PeerReply, Lane)> {
     let work = volume.recent_work().ok_or_else(refusal)?;
     if !admits(&work.status, origin) || !admits(&work.status, target) {
         return Err(refusal());
@@ -36,7 +36,7 @@ pub(super) async fn answer(
     relay: RegionId,
     origin: RegionId,
     call: PeerCall,
-) -> Result<(PeerReply, Lane), Failure> {
+) -> Result<(PeerReply, Lane)> {
     let is_trusted = volume.gateway.view().peer(origin).is_some();
     if !is_trusted || !volume.recent_work().is_some_and(|work| may_relay(&work.status, relay, &call)) {
         return Err(refusal());

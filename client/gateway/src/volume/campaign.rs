@@ -2,7 +2,7 @@
 
 use super::{PAUSE, TICK, Volume};
 use crate::election::{claimed_position, failover_after, next_epoch, voters};
-use crate::failure::Failure;
+use crate::failure::Result;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::env::{sleep, timeout};
@@ -77,7 +77,7 @@ fn wait(volume: &Volume, status: &MemberStatus) -> Duration {
 }
 
 /// A lost election is no failure.
-async fn campaign(volume: &Volume) -> Result<(), Failure> {
+async fn campaign(volume: &Volume) -> Result<()> {
     let before = volume.status().await?;
     let epoch = next_epoch(&before, &volume.heard());
     let ballot = Ballot { epoch, position: claimed_position(&before), is_pre_vote: true };

@@ -1,7 +1,7 @@
 //! Reads the bytes of a volume, from this region's slices or from other members.
 
 use super::{BusyWait, Volume};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::link::Lane;
 use crate::members::{is_cache, other_regions};
 use bytes::Bytes;
@@ -41,7 +41,7 @@ pub(super) struct Suppliers {
 
 impl Volume {
     /// Reads from this region. Holes are zeros.
-    pub(crate) async fn read(&self, source: Source, range: ByteRange) -> Result<Bytes, Failure> {
+    pub(crate) async fn read(&self, source: Source, range: ByteRange) -> Result<Bytes> {
         if range.length > READ_BYTES_MAX || range.offset > SIZE_MAX - range.length {
             return Err(Failure::refused("range: must be at most 1 MiB of a file"));
         }
@@ -63,7 +63,7 @@ impl Volume {
     }
 
     /// Copies the extents into `target`, which begins at `offset`.
-    async fn read_stored(&self, stored: &Stored, offset: u64, target: &mut [u8]) -> Result<(), Failure> {
+    async fn read_stored(&self, stored: &Stored, offset: u64, target: &mut [u8]) -> Result<()> {
         let end = offset + target.len() as u64;
         let extents = Vec::from_iter(stored.extents.iter().filter_map(|extent| extent.clipped(offset, end)));
         let mut ranges = Vec::with_capacity(extents.len());
@@ -103,7 +103,7 @@ impl Volume {
         suppliers: &Suppliers,
         source: Source,
         range: ByteRange,
-    ) -> Result<Bytes, Failure> {
+    ) -> Result<Bytes> {
         let fetch = |piece| self.fetch_piece(suppliers, source, piece, None);
         let reads = Vec::from_iter(pieces(range, READ_BYTES_MAX).map(fetch));
         let read: Vec<Bytes> = stream::iter(reads).buffered(READS_MAX).try_collect().await?;
@@ -118,7 +118,7 @@ impl Volume {
         source: Source,
         range: ByteRange,
         previous: Option<Bytes>,
-    ) -> Result<Bytes, Failure> {
+    ) -> Result<Bytes> {
         let known = match &previous {
             Some(bytes) => Some(crate::packing::hash(self.env(), bytes.clone()).await),
             None => None,

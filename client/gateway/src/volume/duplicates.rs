@@ -2,7 +2,7 @@
 
 use super::Volume;
 use super::data::READ_BYTES_MAX;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::link::Lane;
 use bytes::Bytes;
 use mooseng_core::env::sleep;
@@ -34,7 +34,7 @@ pub(super) async fn run(volume: &Volume) {
 }
 
 /// A file that is open or unreadable holds up no other. Its failure is returned at the end.
-async fn search(volume: &Volume, verdicts: &mut Verdicts) -> Result<(), Failure> {
+async fn search(volume: &Volume, verdicts: &mut Verdicts) -> Result<()> {
     let mut current = Verdicts::new();
     let mut result = Ok(());
     let mut after = None;
@@ -56,11 +56,7 @@ async fn search(volume: &Volume, verdicts: &mut Verdicts) -> Result<(), Failure>
     }
 }
 
-async fn remove_if_equal(
-    volume: &Volume,
-    duplicate: Duplicate,
-    verdicts: &mut Verdicts,
-) -> Result<(), Failure> {
+async fn remove_if_equal(volume: &Volume, duplicate: Duplicate, verdicts: &mut Verdicts) -> Result<()> {
     let is_equal = match verdicts.get(&duplicate) {
         Some(is_equal) => *is_equal,
         None => has_equal_bytes(volume, duplicate).await?,
@@ -72,7 +68,7 @@ async fn remove_if_equal(
     Ok(())
 }
 
-async fn has_equal_bytes(volume: &Volume, duplicate: Duplicate) -> Result<bool, Failure> {
+async fn has_equal_bytes(volume: &Volume, duplicate: Duplicate) -> Result<bool> {
     let own = Source::File { file: duplicate.file, version: duplicate.version };
     let other = Source::File { file: duplicate.holder, version: duplicate.holder_version };
     let mut offset = 0;
@@ -106,7 +102,7 @@ async fn end_of_hole(volume: &Volume, source: Source, mut range: ByteRange) -> u
 }
 
 /// A cache may lack the bytes.
-async fn read(volume: &Volume, source: Source, range: ByteRange) -> Result<Bytes, Failure> {
+async fn read(volume: &Volume, source: Source, range: ByteRange) -> Result<Bytes> {
     match volume.read(source, range).await {
         Err(Failure::Volume(VolumeError::Gone)) => {
             let suppliers = volume.suppliers(&volume.any_work().await.status, None, Lane::Bulk);

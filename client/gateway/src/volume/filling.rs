@@ -3,7 +3,7 @@
 use super::data::Suppliers;
 use super::upload::Upload;
 use super::{PAUSE, Volume};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::link::Lane;
 use crate::members::is_cache;
 use crate::shortage::is_refusal_final;
@@ -56,7 +56,7 @@ impl Volume {
 }
 
 /// Fails only if it fills nothing.
-async fn round(volume: &Volume, gone_rounds: &mut u32) -> Result<(), Failure> {
+async fn round(volume: &Volume, gone_rounds: &mut u32) -> Result<()> {
     let earlier = std::mem::take(gone_rounds);
     // The watch may still list what the last round has filled.
     let work = volume.watch(0, 0).await?;
@@ -72,7 +72,7 @@ async fn round(volume: &Volume, gone_rounds: &mut u32) -> Result<(), Failure> {
         false => Need::Read,
     };
     let fills_max = if has_deferred { DEFERRED_FILLS_MAX } else { FILLS_MAX };
-    let mut results: Vec<Result<(), Failure>> = Vec::new();
+    let mut results: Vec<Result<()>> = Vec::new();
     for ranges in if has_deferred { portions(&work.missing) } else { vec![&work.missing[..]] } {
         let fills = Vec::from_iter(ranges.iter().map(|missing| fill(volume, own, &suppliers, missing, need)));
         results = stream::iter(fills).buffer_unordered(fills_max).collect().await;
@@ -117,7 +117,7 @@ async fn fill(
     suppliers: &Suppliers,
     missing: &Missing,
     need: Need,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let Missing { source, range, class, has_previous } = *missing;
     // Otherwise each attempt would fetch the bytes again.
     if volume.gateway.store.is_full(class) {

@@ -5,7 +5,7 @@
 use super::data::{READ_BYTES_MAX, Suppliers, pieces, whole};
 use super::upload::{SLICE_BYTES, Upload};
 use super::{BusyWait, Volume};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::link::Lane;
 use crate::members::is_established;
 use crate::tasks::race;
@@ -114,7 +114,7 @@ fn payload_bytes(forwarded: &Forwarded) -> u64 {
     }
 }
 
-async fn send(volume: &Volume, epoch: Epoch, forwarded: &Forwarded) -> Result<(), Failure> {
+async fn send(volume: &Volume, epoch: Epoch, forwarded: &Forwarded) -> Result<()> {
     let route = volume.route(epoch.home)?;
     let payload = match payload_bytes(forwarded) {
         length @ 1..=READ_BYTES_MAX => {
@@ -132,7 +132,7 @@ pub(crate) async fn execute(
     epoch: Epoch,
     forwarded: &Forwarded,
     payload: Option<Bytes>,
-) -> Result<Progress, Failure> {
+) -> Result<Progress> {
     match store_and_execute(volume, epoch, forwarded, payload).await {
         Err(Failure::Volume(VolumeError::NoSpace)) if plant!("forward-waits-for-space", true, false) => {
             let forwarded = Box::new(forwarded.clone());
@@ -147,7 +147,7 @@ async fn store_and_execute(
     epoch: Epoch,
     forwarded: &Forwarded,
     payload: Option<Bytes>,
-) -> Result<Progress, Failure> {
+) -> Result<Progress> {
     let length = payload_bytes(forwarded);
     if length > COMMIT_BYTES_MAX as u64 || payload.as_ref().is_some_and(|bytes| bytes.len() as u64 != length)
     {
@@ -181,7 +181,7 @@ async fn fetch(
     upload: &Upload<'_>,
     class: FileClass,
     forwarded: &Forwarded,
-) -> Result<Stored, Failure> {
+) -> Result<Stored> {
     let suppliers = &Suppliers { regions: vec![forwarded.request.region], lane: Lane::Urgent };
     let copies =
         Vec::from_iter(pieces(whole(payload_bytes(forwarded)), SLICE_BYTES).map(|piece| async move {
@@ -198,7 +198,7 @@ async fn fetch(
 }
 
 /// The leader judges the request. If it names no file of the volume, the root's class will do.
-async fn class_of(volume: &Volume, forwarded: &Forwarded) -> Result<FileClass, Failure> {
+async fn class_of(volume: &Volume, forwarded: &Forwarded) -> Result<FileClass> {
     let mut inodes = vec![volume.key.id.root()];
     if let ForwardedCall::Op { op, .. } = &forwarded.call
         && let Ok(Ok(Op::Commit { inode, .. })) = wire::Op::decode(op.clone()).map(<Op>::try_from)

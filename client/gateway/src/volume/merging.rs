@@ -3,7 +3,7 @@
 use super::data::{READ_BYTES_MAX, READS_MAX, Suppliers, pieces, whole};
 use super::upload::{SLICE_BYTES, Upload};
 use super::{BusyWait, Volume, lane_of_payloads};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use mooseng_core::class::FileClass;
@@ -64,7 +64,7 @@ impl Merger {
         volume: &Volume,
         source: RegionId,
         delivery: Delivery,
-    ) -> Result<(), Failure> {
+    ) -> Result<()> {
         let work = volume.any_work().await;
         let status = &work.status;
         let mut batch = delivery.batch;
@@ -160,7 +160,7 @@ impl Merger {
         fitting.count().max(1)
     }
 
-    async fn merge_entry(&mut self, transfer: &Transfer<'_>, batch: Batch) -> Result<(), Failure> {
+    async fn merge_entry(&mut self, transfer: &Transfer<'_>, batch: Batch) -> Result<()> {
         let mut needed = Vec::from_iter(batch.changes.iter().flat_map(|change| self.needed(change)));
         if transfer.is_cache {
             needed.clear();
@@ -193,7 +193,7 @@ impl Merger {
     }
 
     /// Merges the first changes that need no disk space: those without a payload, and those that may defer it.
-    async fn merge_deferred(&mut self, volume: &Volume, mut batch: Batch) -> Result<(), Failure> {
+    async fn merge_deferred(&mut self, volume: &Volume, mut batch: Batch) -> Result<()> {
         let deferrable =
             plant!("merge-waits-for-disks", volume.state().deferrable.clone(), Vector::default());
         let passes = |change: &&Change| deferrable.has(change.id) || self.needed(change).is_empty();
@@ -205,7 +205,7 @@ impl Merger {
     }
 
     /// The member fetches their bytes later.
-    async fn merge_without_payloads(&mut self, volume: &Volume, batch: Batch) -> Result<(), Failure> {
+    async fn merge_without_payloads(&mut self, volume: &Volume, batch: Batch) -> Result<()> {
         let needed = batch.changes.iter().flat_map(|change| self.needed(change));
         let payloads = needed
             .map(|Needed { version, length, .. }| Payload { version, length, stored: Stored::default() })
@@ -215,12 +215,7 @@ impl Merger {
     }
 
     /// Passes a large payload to the leader in several entries. After a failure, it continues where it was.
-    async fn hold(
-        &mut self,
-        transfer: &Transfer<'_>,
-        needed: Needed,
-        class: FileClass,
-    ) -> Result<(), Failure> {
+    async fn hold(&mut self, transfer: &Transfer<'_>, needed: Needed, class: FileClass) -> Result<()> {
         let Needed { version, length, .. } = needed;
         let offset = self.held_bytes(version);
         for piece in
@@ -270,7 +265,7 @@ fn fit_one_entry(payloads: &[Needed]) -> bool {
 
 impl Transfer<'_> {
     /// For each payload, the class of its file, or of the nearest directory that this region has.
-    async fn classes(&self, changes: &[Change], needed: &[Needed]) -> Result<Vec<FileClass>, Failure> {
+    async fn classes(&self, changes: &[Change], needed: &[Needed]) -> Result<Vec<FileClass>> {
         if needed.is_empty() {
             return Ok(Vec::new());
         }
@@ -289,7 +284,7 @@ impl Transfer<'_> {
         needed: Needed,
         class: FileClass,
         is_inline: bool,
-    ) -> Result<Payload, Failure> {
+    ) -> Result<Payload> {
         let Needed { version, length, .. } = needed;
         let fetched = self.fetched.lock().get(&version).cloned();
         let bytes = match fetched {
@@ -300,7 +295,7 @@ impl Transfer<'_> {
         Ok(Payload { version, length, stored: upload.store(class, 0, bytes, is_inline).await? })
     }
 
-    async fn fetch(&self, needed: Needed, range: ByteRange) -> Result<Bytes, Failure> {
+    async fn fetch(&self, needed: Needed, range: ByteRange) -> Result<Bytes> {
         if let Some(request) = needed.request
             && request.region == self.region
             && let Ok(bytes) = self.read_forwarded(request, range).await
@@ -310,7 +305,7 @@ impl Transfer<'_> {
         self.volume.fetch(&self.suppliers, Source::Written(needed.version), range).await
     }
 
-    async fn read_forwarded(&self, request: RequestId, range: ByteRange) -> Result<Bytes, Failure> {
+    async fn read_forwarded(&self, request: RequestId, range: ByteRange) -> Result<Bytes> {
         let read_piece = |piece| self.volume.read(Source::Forwarded(request), piece);
         let reads = Vec::from_iter(pieces(range, READ_BYTES_MAX).map(read_piece));
         let read: Vec<Bytes> = stream::iter(reads).buffered(READS_MAX).try_collect().await?;

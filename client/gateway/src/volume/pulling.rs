@@ -5,7 +5,7 @@ use super::routes::Route;
 use super::{PAUSE, TICK, Volume, lane_of_changes};
 use crate::copies::is_dispensable;
 use crate::election::is_working_home;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::link::Lane;
 use crate::members::{is_established, may_use, member_in};
 use crate::ring::{Ring, has_known};
@@ -29,7 +29,7 @@ const REFUSALS_MAX: u32 = 3;
 const DELIVERY_CHANGES_MAX: usize = 8_192;
 const DELIVERY_BYTES_MAX: usize = 8 << 20;
 
-type Arrivals = Peekable<mpsc::Receiver<Result<Delivery, Failure>>>;
+type Arrivals = Peekable<mpsc::Receiver<Result<Delivery>>>;
 
 #[derive(Default)]
 struct Pulling {
@@ -72,7 +72,7 @@ pub(super) async fn run(volume: &Volume) {
 }
 
 /// A ring needs no detour, because the relay supplies the same changes itself.
-fn route_to(volume: &Volume, mode: Mode, source: RegionId) -> Result<Route, Failure> {
+fn route_to(volume: &Volume, mode: Mode, source: RegionId) -> Result<Route> {
     if mode == Mode::Convergent { volume.route_through(source, source) } else { volume.route(source) }
 }
 
@@ -105,12 +105,7 @@ async fn follow(volume: &Volume, pulling: &Pulling, source: RegionId) -> RegionI
 }
 
 /// Runs one stream. Only the refusal of its first pull counts, because later ones carry an old progress.
-async fn attempt(
-    volume: &Volume,
-    pulling: &Pulling,
-    source: RegionId,
-    refusals: &mut u32,
-) -> Result<(), Failure> {
+async fn attempt(volume: &Volume, pulling: &Pulling, source: RegionId, refusals: &mut u32) -> Result<()> {
     let earlier = std::mem::take(refusals);
     let status = volume.status().await?;
     let must_know_member = knows_member(volume, &status, source);
@@ -151,12 +146,7 @@ fn knows_member(volume: &Volume, status: &MemberStatus, source: RegionId) -> boo
 }
 
 /// With a home, the member resyncs by itself. Otherwise an operator must choose the side that gives way.
-async fn give_up(
-    volume: &Volume,
-    source: RegionId,
-    refused: &Progress,
-    error: &VolumeError,
-) -> Result<(), Failure> {
+async fn give_up(volume: &Volume, source: RegionId, refused: &Progress, error: &VolumeError) -> Result<()> {
     let status = volume.status().await?;
     let own = &status.progress;
     let has_home = status.mode != Mode::Convergent;
@@ -207,12 +197,7 @@ async fn give_up(
 }
 
 /// Pulls on while it merges. What arrives during one merge goes into the next.
-async fn receive(
-    volume: &Volume,
-    pulling: &Pulling,
-    stream: &Stream,
-    first: Delivery,
-) -> Result<(), Failure> {
+async fn receive(volume: &Volume, pulling: &Pulling, stream: &Stream, first: Delivery) -> Result<()> {
     let source = stream.route.target;
     let (sender, arrived) = mpsc::channel(DEPTH);
     let mut arrived = arrived.peekable();
@@ -243,7 +228,7 @@ async fn receive(
 fn add_arrived(delivery: &mut Delivery, arrived: &mut Arrivals) {
     let mut bytes: usize = delivery.payloads.values().map(|payload| payload.len()).sum();
     let origin = (delivery.batch.sender, delivery.batch.epoch);
-    let continues = |next: &Result<Delivery, Failure>| {
+    let continues = |next: &Result<Delivery>| {
         next.as_ref().is_ok_and(|next| (next.batch.sender, next.batch.epoch) == origin)
     };
     while delivery.batch.changes.len() < DELIVERY_CHANGES_MAX
@@ -264,7 +249,7 @@ struct Stream {
 
 impl Stream {
     /// Ends with the first failure.
-    async fn pull_all(&self, volume: &Volume, mut results: mpsc::Sender<Result<Delivery, Failure>>) {
+    async fn pull_all(&self, volume: &Volume, mut results: mpsc::Sender<Result<Delivery>>) {
         let mut pulls = FuturesOrdered::new();
         for number in 1_u64.. {
             let work = volume.any_work().await;
@@ -280,7 +265,7 @@ impl Stream {
         }
     }
 
-    async fn pull(&self, volume: &Volume, puller: Progress, number: u64) -> Result<Delivery, Failure> {
+    async fn pull(&self, volume: &Volume, puller: Progress, number: u64) -> Result<Delivery> {
         let call = PeerCall::Pull { puller: Box::new(puller), stream: self.id, number };
         let reply = self.route.call(self.lane, call).await?;
         let PeerReply::Changes { batch, sender, payloads } = reply else { return Err(Failure::unexpected()) };

@@ -1,7 +1,7 @@
 //! Helps a member that lacks space: compares it with its peers, and warns the home of a `strong` volume.
 
 use super::Volume;
-use crate::failure::Failure;
+use crate::failure::Result;
 use crate::members::other_regions;
 use crate::shortage::{Relief, has_shrunk, reported_free_bytes};
 use mooseng_core::env::sleep;
@@ -31,7 +31,7 @@ pub(super) async fn run(volume: &Volume) {
 }
 
 /// Returns the changes whose payloads may be deferred. While a member is away, nothing becomes stable, so none may.
-async fn relieve(volume: &Volume) -> Result<Vector, Failure> {
+async fn relieve(volume: &Volume) -> Result<Vector> {
     let own = volume.status().await?;
     let mut relief = Relief::default();
     for region in other_regions(&own) {
@@ -66,7 +66,7 @@ pub(super) async fn watch_resync(volume: &Volume) {
 }
 
 /// Without a source, the old copy stays as it is.
-async fn relieve_resync(volume: &Volume) -> Result<(), Failure> {
+async fn relieve_resync(volume: &Volume) -> Result<()> {
     let own = volume.status().await?;
     let source = volume.find_source(&own, None).await?;
     if own.progress.phase == Phase::Filling && has_shrunk(&own, &source) {
@@ -87,7 +87,7 @@ pub(super) async fn report_space(volume: &Volume) {
     }
 }
 
-async fn update_free_bytes(volume: &Volume, known: Option<u64>) -> Result<(), Failure> {
+async fn update_free_bytes(volume: &Volume, known: Option<u64>) -> Result<()> {
     let store = &volume.gateway.store;
     // The class matters only if a server is short of space.
     let mut bytes = reported_free_bytes(store.free_bytes(None));

@@ -2,7 +2,7 @@
 
 use super::{PAUSE, Volume};
 use crate::election::{is_confirmed_home, is_working_home, voters};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::link::Lane;
 use crate::members::{admits, member_in};
 use bytes::Bytes;
@@ -40,7 +40,7 @@ pub(super) async fn run(volume: &Volume) {
     }
 }
 
-async fn attempt(volume: &Volume) -> Result<(), Failure> {
+async fn attempt(volume: &Volume) -> Result<()> {
     let status = volume.status().await?;
     if let Phase::Loading { .. } = status.progress.phase {
         sleep(volume.env(), STALLED_AFTER).await;
@@ -81,12 +81,7 @@ async fn attempt(volume: &Volume) -> Result<(), Failure> {
     result
 }
 
-async fn load_image(
-    volume: &Volume,
-    source: &MemberStatus,
-    image: u64,
-    member: MemberId,
-) -> Result<(), Failure> {
+async fn load_image(volume: &Volume, source: &MemberStatus, image: u64, member: MemberId) -> Result<()> {
     let mut piece = fetch(volume, source.region, image, 0).await?;
     for number in 0_u64.. {
         let Piece { bytes, is_last } = piece;
@@ -103,7 +98,7 @@ async fn load_image(
 }
 
 /// The member's log decides between gateways. If each entered under its own ID, the last would remove the loaded member.
-async fn choose_id(volume: &Volume, replaces: Option<MemberId>) -> Result<MemberId, Failure> {
+async fn choose_id(volume: &Volume, replaces: Option<MemberId>) -> Result<MemberId> {
     volume.step(MemberCommand::ChooseId { member: MemberId(volume.gateway.random_id()), replaces }).await?;
     Ok(volume.status().await?.next_id.ok_or(VolumeError::Busy)?)
 }
@@ -120,7 +115,7 @@ impl Volume {
         &self,
         own: &MemberStatus,
         wanted: Option<RegionId>,
-    ) -> Result<MemberStatus, Failure> {
+    ) -> Result<MemberStatus> {
         let mut links = self.gateway.all_links();
         links.retain(|link| wanted.map_or(admits(own, link.region), |wanted| wanted == link.region));
         links.sort_by_cached_key(|link| link.state().round_trip);
@@ -144,7 +139,7 @@ impl Volume {
     }
 
     /// A restored voter may have helped to depose the source. Together they would be a majority that lacks safe changes.
-    async fn confirm_source(&self, own: &MemberStatus, source: &MemberStatus) -> Result<(), Failure> {
+    async fn confirm_source(&self, own: &MemberStatus, source: &MemberStatus) -> Result<()> {
         let mut regions = Vec::from_iter(voters(source).into_values());
         if own.mode != Mode::Strong || !regions.contains(&own.region) {
             return Ok(());
@@ -180,7 +175,7 @@ fn can_be_source(own: &MemberStatus, peer: &MemberStatus) -> bool {
     is_fit && peer.mode == own.mode
 }
 
-async fn ask(volume: &Volume, source: RegionId, call: PeerCall) -> Result<PeerReply, Failure> {
+async fn ask(volume: &Volume, source: RegionId, call: PeerCall) -> Result<PeerReply> {
     let end = volume.now() + RETRY_FOR;
     loop {
         match volume.call_peer(source, Lane::Bulk, call.clone()).await {
@@ -192,7 +187,7 @@ async fn ask(volume: &Volume, source: RegionId, call: PeerCall) -> Result<PeerRe
     }
 }
 
-async fn fetch(volume: &Volume, source: RegionId, image: u64, number: u64) -> Result<Piece, Failure> {
+async fn fetch(volume: &Volume, source: RegionId, image: u64, number: u64) -> Result<Piece> {
     match ask(volume, source, PeerCall::Image { image, number }).await? {
         PeerReply::Volume(VolumeReply::Piece { piece, is_last }) => Ok(Piece { bytes: piece, is_last }),
         _ => Err(Failure::unexpected()),
@@ -200,7 +195,7 @@ async fn fetch(volume: &Volume, source: RegionId, image: u64, number: u64) -> Re
 }
 
 /// The leader is busy until it has cleared the old tree, and while it lacks memory. A smaller image may fit then.
-async fn load(volume: &Volume, source: &MemberStatus, command: VolumeCommand) -> Result<(), Failure> {
+async fn load(volume: &Volume, source: &MemberStatus, command: VolumeCommand) -> Result<()> {
     let names = |status: &MemberStatus| status.size.map_or(0, |size| size.names);
     let mut compared_at = volume.now();
     loop {

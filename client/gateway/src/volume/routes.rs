@@ -4,7 +4,7 @@
 
 use super::Volume;
 use crate::cadence::{self, INTERVAL_MAX};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::link::{Endpoint, Lane, Link, SILENCE_MAX};
 use crate::members::admits;
 use futures::future::{join_all, select_ok};
@@ -35,7 +35,7 @@ impl Route {
         self.link.region != self.target
     }
 
-    pub(super) async fn call(&self, lane: Lane, call: PeerCall) -> Result<PeerReply, Failure> {
+    pub(super) async fn call(&self, lane: Lane, call: PeerCall) -> Result<PeerReply> {
         let Self { volume, target, .. } = *self;
         let call = Box::new(call);
         let request = if self.is_detour() {
@@ -67,7 +67,7 @@ impl Volume {
         self.route(region).is_ok()
     }
 
-    pub(super) fn route(&self, target: RegionId) -> Result<Route, Failure> {
+    pub(super) fn route(&self, target: RegionId) -> Result<Route> {
         self.route_through(target, target).or_else(|silent| {
             // A removed region has no link, and gets no call.
             self.gateway.link(target)?;
@@ -77,7 +77,7 @@ impl Volume {
         })
     }
 
-    pub(super) fn route_through(&self, next: RegionId, target: RegionId) -> Result<Route, Failure> {
+    pub(super) fn route_through(&self, next: RegionId, target: RegionId) -> Result<Route> {
         let link = self.gateway.link(next)?;
         let endpoint = link.endpoint(Some(self.key.id))?;
         Ok(Route { volume: self.key, target, link, endpoint })
@@ -116,11 +116,7 @@ impl Volume {
         }
     }
 
-    async fn ask_through(
-        &self,
-        relay: RegionId,
-        target: RegionId,
-    ) -> Result<(RegionId, Box<Progress>), Failure> {
+    async fn ask_through(&self, relay: RegionId, target: RegionId) -> Result<(RegionId, Box<Progress>)> {
         match self.route_through(relay, target)?.call(Lane::Control, PeerCall::Progress).await? {
             PeerReply::Volume(VolumeReply::Progress(progress)) => Ok((relay, progress)),
             _ => Err(Failure::unexpected()),

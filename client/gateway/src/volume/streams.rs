@@ -2,7 +2,7 @@
 
 use super::Volume;
 use super::data::{READ_BYTES_MAX, whole};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::manager::ROLLED_BACK;
 use crate::members::{is_cache, is_established};
 use crate::ring::has_forked;
@@ -85,7 +85,7 @@ pub(crate) async fn answer(
     puller: &Progress,
     id: u64,
     number: u64,
-) -> Result<PeerReply, Failure> {
+) -> Result<PeerReply> {
     let stream = volume.streams.find(region, id, number)?;
     let turn = stream.advanced.until(|| stream.cursor.lock().next >= number);
     timeout(volume.env(), TURN_MAX, turn).await.map_err(Failure::unavailable)?;

@@ -1,7 +1,7 @@
 //! Logs acknowledgements, and executes the manager's steps.
 
 use super::{PAUSE, TICK, Volume};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::link::Lane;
 use crate::manager::{Manager, Step, Surroundings};
 use crate::ring::Acknowledgements;
@@ -56,7 +56,7 @@ fn surroundings(volume: &Volume) -> Surroundings {
     }
 }
 
-async fn take_step(volume: &Volume, manager: &mut Manager) -> Result<(), Failure> {
+async fn take_step(volume: &Volume, manager: &mut Manager) -> Result<()> {
     let work = volume.any_work().await;
     let around = surroundings(volume);
     if manager.plan(volume.now(), &work.status, &around).is_none() {
@@ -83,7 +83,7 @@ async fn take_step(volume: &Volume, manager: &mut Manager) -> Result<(), Failure
 
 impl Volume {
     /// Makes the change here, or has the home make it.
-    pub(crate) async fn request_control(&self, own: &MemberStatus, control: Control) -> Result<(), Failure> {
+    pub(crate) async fn request_control(&self, own: &MemberStatus, control: Control) -> Result<()> {
         let home = own.progress.promised.home;
         if own.mode == Mode::Convergent || home == own.region {
             return self.control(control).await.map(drop);
@@ -92,7 +92,7 @@ impl Volume {
     }
 
     /// Makes a change of the volume itself, in this region.
-    pub(crate) async fn control(&self, control: Control) -> Result<Progress, Failure> {
+    pub(crate) async fn control(&self, control: Control) -> Result<Progress> {
         if let Control::Remove { member } = control {
             self.prepare_removal(member).await?;
         }
@@ -100,7 +100,7 @@ impl Volume {
     }
 
     /// Withdraws the region's invitation, with which it would enter again, and drops its locks.
-    async fn prepare_removal(&self, member: MemberId) -> Result<(), Failure> {
+    async fn prepare_removal(&self, member: MemberId) -> Result<()> {
         let mut status = self.status().await?;
         let Some(region) = status.members.get(&member).map(|peer| peer.region) else { return Ok(()) };
         if status.mode != Mode::Convergent {

@@ -2,7 +2,7 @@
 
 use super::data::pieces;
 use super::{Volume, progress_of};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::tasks::Signal;
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -46,12 +46,12 @@ pub(super) struct Upload<'a> {
 }
 
 impl<'a> Upload<'a> {
-    pub(super) async fn begin(volume: &'a Volume) -> Result<Self, Failure> {
+    pub(super) async fn begin(volume: &'a Volume) -> Result<Self> {
         let session = volume.gateway.worker.current().await?;
         Ok(Self { volume, session, taken: Mutex::default() })
     }
 
-    async fn take_id(&self) -> Result<SliceId, Failure> {
+    async fn take_id(&self) -> Result<SliceId> {
         let mut free = self.volume.slices.free.lock().await;
         let session = self.session.id();
         if free.session != session || free.slices.is_empty() {
@@ -72,7 +72,7 @@ impl<'a> Upload<'a> {
         offset: u64,
         bytes: Bytes,
         is_inline: bool,
-    ) -> Result<Stored, Failure> {
+    ) -> Result<Stored> {
         let mut extents = Vec::new();
         let mut writes = Vec::new();
         for piece in pieces(ByteRange { offset, length: bytes.len() as u64 }, SLICE_BYTES) {
@@ -90,7 +90,7 @@ impl<'a> Upload<'a> {
         Ok(Stored { slices: try_join_all(writes).await?, extents })
     }
 
-    pub(super) async fn commit(self, command: VolumeCommand) -> Result<Progress, Failure> {
+    pub(super) async fn commit(self, command: VolumeCommand) -> Result<Progress> {
         let reply = self.volume.call_with(&self.session, VolumeRequest::Command(command)).await?;
         self.taken.lock().clear();
         progress_of(reply)
@@ -138,10 +138,7 @@ async fn abandon(volume: &Volume, granted: Granted) {
 
 impl Volume {
     /// Leaves out the inodes that this region lacks.
-    pub(super) async fn classes(
-        &self,
-        inodes: Vec<InodeId>,
-    ) -> Result<BTreeMap<InodeId, FileClass>, Failure> {
+    pub(super) async fn classes(&self, inodes: Vec<InodeId>) -> Result<BTreeMap<InodeId, FileClass>> {
         match self.query(VolumeQuery::Classes(inodes)).await? {
             VolumeReply::Classes(classes) => Ok(classes),
             _ => Err(Failure::unexpected()),
