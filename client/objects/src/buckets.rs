@@ -5,7 +5,7 @@ use crate::location::bucket_name;
 use crate::pruning::Removal;
 use crate::request::{CALLS_MAX, Request};
 use crate::tree::NewMode;
-use crate::{Error, ListRequest, Reply, UniqueId};
+use crate::{Error, ListRequest, Reply, Result, UniqueId};
 use mooseng_core::namespace::{Attr, DirEntry, FileKind, Op, Refusal};
 use mooseng_core::time::WallTime;
 
@@ -22,7 +22,7 @@ pub struct BucketInfo {
 }
 
 impl Request {
-    pub(crate) async fn list_buckets(&self) -> Result<Vec<BucketInfo>, Error> {
+    pub(crate) async fn list_buckets(&self) -> Result<Vec<BucketInfo>> {
         let root = self.mount().root();
         let mut cursor = Cursor::new(root, String::new());
         let mut buckets = Vec::new();
@@ -44,7 +44,7 @@ impl Request {
         Ok(buckets)
     }
 
-    pub(crate) async fn create_bucket(&self, bucket: &str) -> Result<(), Error> {
+    pub(crate) async fn create_bucket(&self, bucket: &str) -> Result<()> {
         let root = self.mount().root();
         let name = bucket_name(bucket)?;
         // Clients create a bucket before they use it, also where the export allows no mkdir.
@@ -60,11 +60,11 @@ impl Request {
         }
     }
 
-    pub(crate) async fn head_bucket(&self, bucket: &str) -> Result<(), Error> {
+    pub(crate) async fn head_bucket(&self, bucket: &str) -> Result<()> {
         self.bucket(&bucket_name(bucket)?).await.map(drop)
     }
 
-    pub(crate) async fn delete_bucket(&self, bucket: &str) -> Result<(), Error> {
+    pub(crate) async fn delete_bucket(&self, bucket: &str) -> Result<()> {
         let name = bucket_name(bucket)?;
         let first = ListRequest { keys_max: 1, ..ListRequest::default() };
         if !self.list(bucket, &first).await?.objects.is_empty() {
@@ -103,7 +103,7 @@ impl Request {
         })
     }
 
-    async fn clear_entry(&self, parent: &Attr, entry: DirEntry, depth: usize) -> Result<(), Error> {
+    async fn clear_entry(&self, parent: &Attr, entry: DirEntry, depth: usize) -> Result<()> {
         match UniqueId::of_temporary(&entry.name) {
             Some(id) if entry.kind == FileKind::Directory => {
                 return self.remove_upload(parent.inode, id).await;

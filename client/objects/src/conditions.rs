@@ -1,6 +1,6 @@
 //! The conditions and ranges of requests. Pure.
 
-use crate::{Error, ObjectInfo};
+use crate::{Error, ObjectInfo, Result};
 use mooseng_core::time::WallTime;
 use std::ops::Range;
 
@@ -37,7 +37,7 @@ pub enum ByteRange {
 
 impl ReadConditions {
     /// As in HTTP, a condition on the ETag overrides its counterpart on the time, and times are whole seconds.
-    pub fn check(&self, info: &ObjectInfo) -> Result<(), Error> {
+    pub fn check(&self, info: &ObjectInfo) -> Result<()> {
         let seconds = |time: WallTime| time.0.div_euclid(1_000_000_000);
         let is_newer = |time: WallTime| seconds(info.modified) > seconds(time);
         let is_expected = match &self.if_match {
@@ -57,7 +57,7 @@ impl ReadConditions {
 
 impl ByteRange {
     /// The bytes that it selects of an object. There is at least one.
-    pub fn resolve(self, size: u64) -> Result<Range<u64>, Error> {
+    pub fn resolve(self, size: u64) -> Result<Range<u64>> {
         let range = match self {
             Self::From { first, last } => first..last.map_or(size, |last| last.saturating_add(1).min(size)),
             Self::Suffix { length } => size.saturating_sub(length)..size,

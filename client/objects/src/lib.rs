@@ -40,3 +40,5 @@ pub use scan::{ListRequest, ListToken};
 pub use upload_listing::{UploadInfo, UploadPage};
 pub use uploads::{Completion, PartPage};
 pub use writer::Writer;
+
+type Result<T, E = Error> = std::result::Result<T, E>;

@@ -7,7 +7,7 @@ use crate::names::{NameSorter, Names};
 use crate::pruning::Removal;
 use crate::request::{CALLER, CALLS_MAX, Request, outcome};
 use crate::scan::{Scan, TOKEN_VERSIONS_MAX, successor};
-use crate::{Error, ListRequest, ListToken, Metadata, ObjectInfo, Reply, UniqueId};
+use crate::{Error, ListRequest, ListToken, Metadata, ObjectInfo, Reply, Result, UniqueId};
 use futures::FutureExt;
 use futures::future::join_all;
 use mooseng_core::export::Operation;
@@ -83,7 +83,7 @@ impl Level {
 }
 
 impl Request {
-    pub(crate) async fn list(&self, bucket: &str, wanted: &ListRequest) -> Result<ListPage, Error> {
+    pub(crate) async fn list(&self, bucket: &str, wanted: &ListRequest) -> Result<ListPage> {
         let scan = Scan::new(wanted)?;
         self.bucket(&bucket_name(bucket)?).await?;
         // No key has a prefix that is no path.
@@ -110,7 +110,7 @@ impl Request {
         Ok(page(items, scan.keys_max, &levels))
     }
 
-    async fn list_some(&self, scan: &Scan, level: &mut Level, items: &mut Vec<Item>) -> Result<Step, Error> {
+    async fn list_some(&self, scan: &Scan, level: &mut Level, items: &mut Vec<Item>) -> Result<Step> {
         let directory = level.cursor.directory;
         let count = CALLS_MAX.min(scan.keys_max + 1 - items.len());
         let mut names = self.next_names(&mut level.cursor, count).await?;
@@ -153,7 +153,7 @@ impl Request {
     }
 
     /// Removes the temporary files of servers that have died, and expired uploads.
-    async fn remove_leftovers(&self, bucket: &str, level: &mut Level) -> Result<(), Error> {
+    async fn remove_leftovers(&self, bucket: &str, level: &mut Level) -> Result<()> {
         let clock = self.shared.clock();
         let age = self.shared.config.leftover_age;
         let directory = level.cursor.directory;
@@ -177,7 +177,7 @@ impl Request {
     }
 
     /// Up to `count` names, and none only at the end.
-    pub(crate) async fn next_names(&self, cursor: &mut Cursor, count: usize) -> Result<Vec<String>, Error> {
+    pub(crate) async fn next_names(&self, cursor: &mut Cursor, count: usize) -> Result<Vec<String>> {
         self.commit_if_long().await?;
         let inode = cursor.directory;
         self.note_inode(inode);
@@ -201,11 +201,7 @@ impl Request {
     }
 
     /// `None` if the directory is gone. The last of `versions` is its current one.
-    async fn names(
-        &self,
-        cursor: &Cursor,
-        versions: &RangeInclusive<u64>,
-    ) -> Result<Option<Arc<Names>>, Error> {
+    async fn names(&self, cursor: &Cursor, versions: &RangeInclusive<u64>) -> Result<Option<Arc<Names>>> {
         let directory = cursor.directory;
         let cached = || self.shared.names().get(directory, versions, self.late_changes, &cursor.from);
         if let Some(names) = cached() {

@@ -1,6 +1,6 @@
 //! How buckets and keys become names, and which names are hidden.
 
-use crate::Error;
+use crate::{Error, Result};
 use mooseng_core::history::VIEWS_NAME;
 use mooseng_core::namespace::{Name, Refusal};
 
@@ -20,7 +20,7 @@ pub struct Location {
 }
 
 impl Location {
-    pub fn new(bucket: &str, key: &str) -> Result<Self, Error> {
+    pub fn new(bucket: &str, key: &str) -> Result<Self> {
         if key.len() > KEY_BYTES_MAX {
             return Err(Error::KeyTooLong);
         }
@@ -45,11 +45,11 @@ pub(crate) fn split_path(key: &str) -> (&str, &str) {
 }
 
 /// The bucket, and then the names in a path that is empty or ends with a slash.
-pub(crate) fn directories_of(bucket: &str, path: &str) -> Result<Vec<Name>, Error> {
+pub(crate) fn directories_of(bucket: &str, path: &str) -> Result<Vec<Name>> {
     [bucket_name(bucket)].into_iter().chain(path.split_terminator('/').map(component)).collect()
 }
 
-pub(crate) fn bucket_name(bucket: &str) -> Result<Name, Error> {
+pub(crate) fn bucket_name(bucket: &str) -> Result<Name> {
     let is_plain = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit();
     let is_valid = (3..=63).contains(&bucket.len())
         && bucket.starts_with(is_plain)
@@ -58,7 +58,7 @@ pub(crate) fn bucket_name(bucket: &str) -> Result<Name, Error> {
     if is_valid { component(bucket) } else { Err(Error::InvalidBucketName) }
 }
 
-pub(crate) fn component(text: &str) -> Result<Name, Error> {
+pub(crate) fn component(text: &str) -> Result<Name> {
     if is_reserved(text) {
         return Err(Error::InvalidArgument("no part of a key may be `.mooseng`, or begin with `.s3-`"));
     }

@@ -5,7 +5,7 @@
 use crate::objects::Shared;
 use crate::request::Request;
 use crate::scan::{PAGE_ITEMS_MAX, Scan};
-use crate::{Error, ListPage, ListRequest, NextPage};
+use crate::{ListPage, ListRequest, NextPage, Result};
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::{self, join_all};
@@ -36,11 +36,7 @@ impl NextPages {
 }
 
 impl Request {
-    pub(crate) async fn list_and_read_ahead(
-        &self,
-        bucket: &str,
-        wanted: &ListRequest,
-    ) -> Result<ListPage, Error> {
+    pub(crate) async fn list_and_read_ahead(&self, bucket: &str, wanted: &ListRequest) -> Result<ListPage> {
         let position = (bucket.to_owned(), Scan::new(wanted)?.after.last_key);
         let read_ahead = self.shared.next_pages.0.lock().get(&position).cloned();
         if let Some(ended) = read_ahead {

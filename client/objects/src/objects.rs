@@ -4,8 +4,8 @@ use crate::names::NameCache;
 use crate::next_pages::NextPages;
 use crate::request::Request;
 use crate::{
-    BucketInfo, Completion, Condition, Error, Etag, ListPage, ListRequest, Location, Metadata, ObjectInfo,
-    PartPage, Reader, UniqueId, UploadPage, Writer,
+    BucketInfo, Completion, Condition, Etag, ListPage, ListRequest, Location, Metadata, ObjectInfo, PartPage,
+    Reader, Result, UniqueId, UploadPage, Writer,
 };
 use futures::StreamExt;
 use futures::channel::mpsc::{self, UnboundedSender};
@@ -27,7 +27,7 @@ const CLEANUPS_MAX: usize = 256;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// It is boxed, so that this crate compiles the call, and not each caller. It may be dropped at any time.
-pub type Reply<'a, T> = BoxFuture<'a, Result<T, Error>>;
+pub type Reply<'a, T> = BoxFuture<'a, Result<T>>;
 
 #[derive(Clone)]
 pub struct Config {

@@ -1,8 +1,8 @@
 //! Which directories S3 removes. One goes only if it is empty, and a later PUT would make the same one again. So no
 //! request drops what an operator or a user has set on a directory.
 
-use crate::Error;
 use crate::request::{CALLER, Request, outcome};
+use crate::{Error, Result};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::try_join3;
@@ -23,14 +23,14 @@ pub(crate) enum Removal {
 
 impl Request {
     /// If the export forbids the mark, the directory outlasts its keys.
-    pub(crate) async fn mark_implicit(&self, made: &Attr) -> Result<(), Error> {
+    pub(crate) async fn mark_implicit(&self, made: &Attr) -> Result<()> {
         if let Ok(hash) = self.hash_permissions(made).await? {
             let _ = self.set_xattr(made.inode, IMPLICIT_XATTR, hash).await?;
         }
         Ok(())
     }
 
-    async fn hash_permissions(&self, directory: &Attr) -> Result<Result<Vec<u8>, Refusal>, Error> {
+    async fn hash_permissions(&self, directory: &Attr) -> Result<Result<Vec<u8>, Refusal>> {
         let mut hasher = blake3::Hasher::new();
         hasher.update(
             [directory.mode.into(), directory.uid, directory.gid].map(u32::to_be_bytes).as_flattened(),
@@ -45,12 +45,12 @@ impl Request {
     }
 
     /// Has a PUT made it? A directory that is gone counts, so that it does not stop the removal of its parents.
-    pub(crate) async fn is_implicit(&self, directory: &Attr) -> Result<bool, Error> {
+    pub(crate) async fn is_implicit(&self, directory: &Attr) -> Result<bool> {
         Ok(!matches!(self.xattr(directory, IMPLICIT_XATTR).await?, Ok(None)))
     }
 
     /// Removes the unused directories at the end of a path. `last` applies to the last name of that.
-    pub(crate) async fn prune(&self, directories: &[Name], last: Removal) -> Result<(), Error> {
+    pub(crate) async fn prune(&self, directories: &[Name], last: Removal) -> Result<()> {
         let walked = self.walk(directories).await?;
         for depth in (1..walked.len()).rev() {
             let removal = if depth == directories.len() - 1 { last } else { Removal::Unused };
@@ -68,7 +68,7 @@ impl Request {
         name: &Name,
         directory: &Attr,
         removal: Removal,
-    ) -> Result<bool, Error> {
+    ) -> Result<bool> {
         let stays = (removal == Removal::Unused && !self.is_implicit(directory).await?)
             || self.entries(directory.inode, 0, 1).await?.is_some_and(|page| !page.entries.is_empty())
             || self.has_own_attributes(parent, directory).boxed().await?
@@ -77,7 +77,7 @@ impl Request {
     }
 
     /// Has a mount given it permissions or extended attributes?
-    async fn has_own_attributes(&self, parent: &Attr, directory: &Attr) -> Result<bool, Error> {
+    async fn has_own_attributes(&self, parent: &Attr, directory: &Attr) -> Result<bool> {
         let is_usual = match self.xattr(directory, IMPLICIT_XATTR).await? {
             Ok(Some(mark)) => self.hash_permissions(directory).await?.ok().is_none_or(|hash| hash == mark),
             Ok(None) => {
@@ -93,7 +93,7 @@ impl Request {
     }
 
     /// Would a new directory get the same default ACL, and an access ACL of the same length?
-    async fn has_inherited_acls(&self, parent: &Attr, directory: &Attr) -> Result<bool, Error> {
+    async fn has_inherited_acls(&self, parent: &Attr, directory: &Attr) -> Result<bool> {
         let inherited = self.acl(parent, AclKind::Default).await?;
         let access = self.acl(directory, AclKind::Access).await?;
         Ok(self.acl(directory, AclKind::Default).await? == inherited
@@ -101,7 +101,7 @@ impl Request {
     }
 
     /// Empty if there is none, or if the directory is gone.
-    async fn acl(&self, directory: &Attr, kind: AclKind) -> Result<Bytes, Error> {
+    async fn acl(&self, directory: &Attr, kind: AclKind) -> Result<Bytes> {
         if !directory.acls.has(kind) {
             return Ok(Bytes::new());
         }
@@ -110,7 +110,7 @@ impl Request {
     }
 
     /// Has it a class, a retention, a quota, an export or snapshots of its own?
-    pub(crate) async fn has_policy(&self, parent: &Attr, directory: &Attr) -> Result<bool, Error> {
+    pub(crate) async fn has_policy(&self, parent: &Attr, directory: &Attr) -> Result<bool> {
         if directory.class != parent.class {
             return Ok(true);
         }
@@ -122,7 +122,7 @@ impl Request {
     }
 
     /// `None` if the directory is gone.
-    async fn limits(&self, directory: &Attr) -> Result<Option<Limits>, Error> {
+    async fn limits(&self, directory: &Attr) -> Result<Option<Limits>> {
         let query = Query::Usage { directory: directory.inode };
         match outcome(self.mount().query_view(&CALLER, View::Live, &query).boxed().await)? {
             Ok(Answer::Usage { quota, retention, .. }) => {

@@ -3,7 +3,7 @@
 use crate::objects::Shared;
 use crate::record::RECORD_XATTR;
 use crate::request::{CALLER, Request, TRIES_MAX, outcome};
-use crate::{ByteRange, Condition, Crc, CrcKind, Error, Location, ObjectInfo, ObjectRecord, Reply};
+use crate::{ByteRange, Condition, Crc, CrcKind, Error, Location, ObjectInfo, ObjectRecord, Reply, Result};
 use bytes::Bytes;
 use futures::FutureExt;
 use mooseng_client::mount::{AccessMode, HandleId};
@@ -56,7 +56,7 @@ impl Reader {
     }
 
     /// Limits the following reads to a range, and returns it.
-    pub fn select(&mut self, range: ByteRange) -> Result<Range<u64>, Error> {
+    pub fn select(&mut self, range: ByteRange) -> Result<Range<u64>> {
         self.range = range.resolve(self.info.size)?;
         self.passed = Passed::none_of(&self.info);
         Ok(self.range.clone())
@@ -69,7 +69,7 @@ impl Reader {
     }
 
     /// Like [`Self::next`], but the piece ends at `end` or earlier.
-    pub(crate) async fn next_before(&mut self, end: u64) -> Result<Option<Bytes>, Error> {
+    pub(crate) async fn next_before(&mut self, end: u64) -> Result<Option<Bytes>> {
         let wanted = self.range.start..self.range.end.min(end);
         if wanted.is_empty() {
             return Ok(None);
@@ -84,7 +84,7 @@ impl Reader {
     }
 
     /// At least one byte.
-    async fn read(&self, range: Range<u64>) -> Result<Bytes, Error> {
+    async fn read(&self, range: Range<u64>) -> Result<Bytes> {
         let Shared { mount, config, .. } = &*self.file.shared;
         let length = (range.end - range.start).min(config.read_bytes as u64) as usize;
         match outcome(mount.read(self.file.handle, range.start, length).boxed().await)? {
@@ -95,7 +95,7 @@ impl Reader {
     }
 
     /// Reads the returned bytes again. No attribute tells an append from a rewrite to a greater size.
-    async fn still_has_passed_bytes(&self) -> Result<bool, Error> {
+    async fn still_has_passed_bytes(&self) -> Result<bool> {
         let Some(passed) = &self.passed else { return Ok(false) };
         let mut range = self.range.end - passed.length..self.range.end;
         let mut crc = Crc::new(CrcKind::Crc64Nvme);
@@ -108,7 +108,7 @@ impl Reader {
     }
 
     /// Passes bytes that were read or copied. Fails if there were none, or after the last ones if the file has changed.
-    pub(crate) async fn advance(&mut self, length: u64) -> Result<(), Error> {
+    pub(crate) async fn advance(&mut self, length: u64) -> Result<()> {
         if length == 0 {
             return Err(Error::Changed);
         }
@@ -132,7 +132,7 @@ impl Reader {
 
 impl Request {
     /// `None` if the file is gone, so that its name may have another one.
-    pub(crate) async fn describe(&self, file: &Attr) -> Result<Option<ObjectInfo>, Error> {
+    pub(crate) async fn describe(&self, file: &Attr) -> Result<Option<ObjectInfo>> {
         self.note_inode(file.inode);
         let Ok(value) = self.xattr(file, RECORD_XATTR).await? else { return Ok(None) };
         Ok(Some(ObjectInfo::of_file(file, value.and_then(|value| ObjectRecord::decode(&value)))))
@@ -143,7 +143,7 @@ impl Request {
         &self,
         parent: InodeId,
         name: Name,
-    ) -> Result<Option<(Attr, ObjectInfo)>, Error> {
+    ) -> Result<Option<(Attr, ObjectInfo)>> {
         for _ in 0..TRIES_MAX {
             let Some(file) = self.find_kind(parent, &name, FileKind::Regular).await? else { return Ok(None) };
             if let Some(info) = self.describe(&file).await? {
@@ -153,20 +153,20 @@ impl Request {
         Err(Error::Contended)
     }
 
-    pub(crate) async fn head(&self, location: &Location) -> Result<ObjectInfo, Error> {
+    pub(crate) async fn head(&self, location: &Location) -> Result<ObjectInfo> {
         let parent = self.find_directory(&location.directories).await?.ok_or(Error::NoSuchKey)?;
         let (file, info) =
             self.describe_name(parent, location.name.clone()).await?.ok_or(Error::NoSuchKey)?;
         Ok(ObjectInfo { is_encrypted: self.is_encrypted(file.class).await?, ..info })
     }
 
-    pub(crate) async fn get(&self, location: &Location) -> Result<Reader, Error> {
+    pub(crate) async fn get(&self, location: &Location) -> Result<Reader> {
         let parent = self.find_directory(&location.directories).await?.ok_or(Error::NoSuchKey)?;
         self.open(parent, &location.name).await?.ok_or(Error::NoSuchKey)
     }
 
     /// `None` if no regular file has the name.
-    pub(crate) async fn open(&self, parent: InodeId, name: &Name) -> Result<Option<Reader>, Error> {
+    pub(crate) async fn open(&self, parent: InodeId, name: &Name) -> Result<Option<Reader>> {
         let mode = AccessMode { read: true, ..AccessMode::default() };
         for _ in 0..TRIES_MAX {
             let Some(found) = self.find_kind(parent, name, FileKind::Regular).await? else { return Ok(None) };
@@ -189,11 +189,7 @@ impl Request {
         Err(Error::Contended)
     }
 
-    pub(crate) async fn set_tags(
-        &self,
-        location: &Location,
-        tags: BTreeMap<String, String>,
-    ) -> Result<(), Error> {
+    pub(crate) async fn set_tags(&self, location: &Location, tags: BTreeMap<String, String>) -> Result<()> {
         for _ in 0..TRIES_MAX {
             // Only a reader sees the record, whose other fields must stay.
             let Reader { file, mut info, .. } = self.get(location).await?;
@@ -213,7 +209,7 @@ impl Request {
         &self,
         condition: &Condition,
         current: Option<&Attr>,
-    ) -> Result<Result<Option<ExpectedEntry>, Refusal>, Error> {
+    ) -> Result<Result<Option<ExpectedEntry>, Refusal>> {
         match (condition, current) {
             (Condition::None, _) => Ok(Ok(None)),
             (Condition::Absent, None) => Ok(Ok(Some(ExpectedEntry::Free))),

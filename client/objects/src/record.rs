@@ -7,7 +7,7 @@
 
 use crate::codec::{Decoder, Encoder};
 use crate::location::KEY_BYTES_MAX;
-use crate::{Error, Etag, UniqueId};
+use crate::{Error, Etag, Result, UniqueId};
 use mooseng_core::namespace::Attr;
 use mooseng_core::time::WallTime;
 use std::collections::BTreeMap;
@@ -85,7 +85,7 @@ impl Parts {
 }
 
 impl Metadata {
-    pub fn check(&self) -> Result<(), Error> {
+    pub fn check(&self) -> Result<()> {
         const COUNTS_BYTES: usize = 4;
         let lengths = self.headers.iter().map(|(name, value)| COUNTS_BYTES + name.len() + value.len());
         if lengths.sum::<usize>() > HEADER_BYTES_MAX {
@@ -102,7 +102,7 @@ impl Metadata {
         }
     }
 
-    fn encode_after(&self, mut encoder: Encoder) -> Result<Vec<u8>, Error> {
+    fn encode_after(&self, mut encoder: Encoder) -> Result<Vec<u8>> {
         self.check()?;
         encoder.map(&self.headers);
         encoder.map(&self.tags);
@@ -161,7 +161,7 @@ impl ObjectInfo {
 }
 
 impl ObjectRecord {
-    pub fn encode(&self) -> Result<Vec<u8>, Error> {
+    pub fn encode(&self) -> Result<Vec<u8>> {
         let Self(info) = self;
         let mut encoder = Encoder(vec![OBJECT_FORMAT]);
         encoder.bytes(&info.size.to_be_bytes());
@@ -184,7 +184,7 @@ impl ObjectRecord {
 }
 
 impl UploadRecord {
-    pub fn encode(&self) -> Result<Vec<u8>, Error> {
+    pub fn encode(&self) -> Result<Vec<u8>> {
         if self.key.len() > KEY_BYTES_MAX {
             return Err(Error::KeyTooLong);
         }

@@ -4,7 +4,7 @@
 //! read or changed, and commits those before it replies.
 
 use crate::objects::Shared;
-use crate::{Error, Reply};
+use crate::{Error, Reply, Result};
 use bytes::Bytes;
 use futures::FutureExt;
 use mooseng_client::mount::{FsError, Mount};
@@ -47,7 +47,7 @@ pub(crate) struct EntryPage {
 }
 
 /// Separates a refusal, after which the caller goes on, from a failure.
-pub(crate) fn outcome<T>(result: Result<T, FsError>) -> Result<Result<T, Refusal>, Error> {
+pub(crate) fn outcome<T>(result: Result<T, FsError>) -> Result<Result<T, Refusal>> {
     match result {
         Ok(value) => Ok(Ok(value)),
         Err(FsError::Refused(refusal)) => Ok(Err(refusal)),
@@ -80,7 +80,7 @@ impl Request {
     }
 
     /// Does a key apply to the data of this class?
-    pub(crate) async fn is_encrypted(&self, class: FileClass) -> Result<bool, Error> {
+    pub(crate) async fn is_encrypted(&self, class: FileClass) -> Result<bool> {
         for _ in 0..CLASS_TRIES_MAX {
             if let Some(target) = self.mount().store().current_target(class) {
                 return Ok(target.is_sealed);
@@ -91,7 +91,7 @@ impl Request {
     }
 
     /// Returns the result once all that it depends on is committed. That includes errors such as a missing key.
-    pub(crate) async fn conclude<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+    pub(crate) async fn conclude<T>(&self, result: Result<T>) -> Result<T> {
         if !result.as_ref().is_err_and(Error::is_uncertain) {
             plant!("object-reply-before-commit", self.commit().await?, ());
         }
@@ -99,7 +99,7 @@ impl Request {
     }
 
     /// For a step whose success is no reply yet.
-    pub(crate) async fn conclude_if_failed<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+    pub(crate) async fn conclude_if_failed<T>(&self, result: Result<T>) -> Result<T> {
         if result.is_ok() { result } else { self.conclude(result).await }
     }
 
@@ -115,7 +115,7 @@ impl Request {
     }
 
     /// Bounds the memory of a request that visits many files. None of its other calls may be in progress.
-    pub(crate) async fn commit_if_long(&self) -> Result<(), Error> {
+    pub(crate) async fn commit_if_long(&self) -> Result<()> {
         let count = self.noted.lock().len();
         if count > NOTED_MAX { self.commit().await } else { Ok(()) }
     }
@@ -154,7 +154,7 @@ impl Request {
         parent: InodeId,
         name: &Name,
         kind: FileKind,
-    ) -> Result<Option<Attr>, Error> {
+    ) -> Result<Option<Attr>> {
         Ok(self.find(parent, name).await?.filter(|found| found.kind == kind))
     }
 
@@ -173,7 +173,7 @@ impl Request {
         &self,
         of: &Attr,
         name: &'static str,
-    ) -> Result<Result<Option<Bytes>, Refusal>, Error> {
+    ) -> Result<Result<Option<Bytes>, Refusal>> {
         if !of.may_have_xattrs {
             return Ok(Ok(None));
         }
@@ -224,12 +224,12 @@ impl Request {
     }
 
     /// Removes a hidden file, unless that is refused.
-    pub(crate) async fn remove_file(&self, parent: InodeId, name: Name) -> Result<(), Error> {
+    pub(crate) async fn remove_file(&self, parent: InodeId, name: Name) -> Result<()> {
         self.change(Op::Unlink { parent, name, expected: None }).await.map(drop)
     }
 
     /// Returns whether the directory is gone.
-    pub(crate) async fn remove_directory(&self, parent: InodeId, name: Name) -> Result<bool, Error> {
+    pub(crate) async fn remove_directory(&self, parent: InodeId, name: Name) -> Result<bool> {
         let removed = self.change(Op::Rmdir { parent, name }).await?;
         Ok(matches!(removed, Ok(_) | Err(Refusal::NotFound | Refusal::Stale)))
     }

@@ -1,8 +1,8 @@
 //! Which names of a directory a page of a listing wants, and the token that continues it. Pure.
 
-use crate::Error;
 use crate::codec::{Decoder, Encoder, from_hex, to_hex};
 use crate::location::{KEY_BYTES_MAX, split_path};
+use crate::{Error, Result};
 use mooseng_core::id::InodeId;
 
 /// Max keys, parts or uploads on a page.
@@ -62,7 +62,7 @@ impl ListToken {
 }
 
 impl Scan {
-    pub(crate) fn new(request: &ListRequest) -> Result<Self, Error> {
+    pub(crate) fn new(request: &ListRequest) -> Result<Self> {
         let is_recursive = match request.delimiter.as_deref() {
             None | Some("") => true,
             Some("/") => false,

@@ -2,7 +2,7 @@
 
 use crate::pruning::Removal;
 use crate::request::{CALLER, Request, TRIES_MAX};
-use crate::{Condition, Error, Location, Reply};
+use crate::{Condition, Error, Location, Reply, Result};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, FileKind, Name, Op, Refusal};
 
@@ -23,12 +23,12 @@ impl NewMode {
 }
 
 impl Request {
-    pub(crate) async fn bucket(&self, name: &Name) -> Result<Attr, Error> {
+    pub(crate) async fn bucket(&self, name: &Name) -> Result<Attr> {
         self.find_kind(self.mount().root(), name, FileKind::Directory).await?.ok_or(Error::NoSuchBucket)
     }
 
     /// The bucket, and the following directories as far as they exist.
-    pub(crate) async fn walk(&self, directories: &[Name]) -> Result<Vec<Attr>, Error> {
+    pub(crate) async fn walk(&self, directories: &[Name]) -> Result<Vec<Attr>> {
         let mut walked = Vec::new();
         let mut parent = self.mount().root();
         for name in directories {
@@ -40,12 +40,12 @@ impl Request {
     }
 
     /// The last of these directories, if all exist.
-    pub(crate) async fn find_directory(&self, directories: &[Name]) -> Result<Option<InodeId>, Error> {
+    pub(crate) async fn find_directory(&self, directories: &[Name]) -> Result<Option<InodeId>> {
         Ok(self.walk(directories).await?.get(directories.len() - 1).map(|last| last.inode))
     }
 
     /// Makes the directories of a key, and returns the last. `None` if a DELETE has removed one meanwhile.
-    pub(crate) async fn make_parent(&self, location: &Location) -> Result<Option<Attr>, Error> {
+    pub(crate) async fn make_parent(&self, location: &Location) -> Result<Option<Attr>> {
         let mut parent = self.bucket(&location.directories[0]).await?;
         for name in &location.directories[1..] {
             let Some(child) = self.make_directory(parent.inode, name).await? else { return Ok(None) };
@@ -55,7 +55,7 @@ impl Request {
     }
 
     /// Finds or makes a directory. `None` if it or its parent was removed meanwhile.
-    async fn make_directory(&self, parent: InodeId, name: &Name) -> Result<Option<Attr>, Error> {
+    async fn make_directory(&self, parent: InodeId, name: &Name) -> Result<Option<Attr>> {
         let mut found = self.find(parent, name).await?;
         if found.is_none() {
             match self.change(NewMode::DIRECTORY.mkdir(parent, name.clone())).await? {
@@ -79,7 +79,7 @@ impl Request {
         &'a self,
         location: &Location,
         create: impl Fn(InodeId) -> Reply<'a, Option<T>>,
-    ) -> Result<T, Error> {
+    ) -> Result<T> {
         let attempts = async {
             for _ in 0..TRIES_MAX {
                 if let Some(parent) = self.make_parent(location).await?
@@ -97,12 +97,12 @@ impl Request {
         created
     }
 
-    pub(crate) async fn would_encrypt(&self, location: &Location) -> Result<bool, Error> {
+    pub(crate) async fn would_encrypt(&self, location: &Location) -> Result<bool> {
         let walked = self.walk(&location.directories).await?;
         self.is_encrypted(walked[walked.len() - 1].class).await
     }
 
-    pub(crate) async fn delete(&self, location: &Location, condition: &Condition) -> Result<(), Error> {
+    pub(crate) async fn delete(&self, location: &Location, condition: &Condition) -> Result<()> {
         self.unlink(location, condition).await?;
         let removal = if location.key().ends_with('/') { Removal::Named } else { Removal::Unused };
         // The key is gone, whatever becomes of its directories.
@@ -110,7 +110,7 @@ impl Request {
         Ok(())
     }
 
-    async fn unlink(&self, location: &Location, condition: &Condition) -> Result<(), Error> {
+    async fn unlink(&self, location: &Location, condition: &Condition) -> Result<()> {
         for _ in 0..TRIES_MAX {
             let parent = self.find_directory(&location.directories).await?;
             let file = match parent {

@@ -4,7 +4,7 @@ use crate::location::{KEY_BYTES_MAX, bucket_name, directories_of, is_reserved, s
 use crate::pruning::Removal;
 use crate::request::Request;
 use crate::scan::PAGE_ITEMS_MAX;
-use crate::{Error, UniqueId};
+use crate::{Error, Result, UniqueId};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::FileKind;
 use mooseng_core::time::WallTime;
@@ -43,7 +43,7 @@ impl Request {
         after_key: &str,
         after_id: Option<&str>,
         max: usize,
-    ) -> Result<UploadPage, Error> {
+    ) -> Result<UploadPage> {
         self.bucket(&bucket_name(bucket)?).await?;
         let path = split_path(prefix).0.to_owned();
         // No key has a prefix that is no path.
@@ -84,7 +84,7 @@ impl Request {
         place: &Unread,
         prefix: &str,
         unread: &mut Vec<Unread>,
-    ) -> Result<Vec<UniqueId>, Error> {
+    ) -> Result<Vec<UniqueId>> {
         self.note_inode(place.directory);
         let Some(page) = self.entries(place.directory, place.cookie, READ_ENTRIES).await? else {
             return Ok(Vec::new());
@@ -110,12 +110,7 @@ impl Request {
     }
 
     /// Removes the upload if it has expired. One that a mount has moved away from its key is invisible.
-    async fn upload_info(
-        &self,
-        bucket: &str,
-        place: &Unread,
-        id: UniqueId,
-    ) -> Result<Option<UploadInfo>, Error> {
+    async fn upload_info(&self, bucket: &str, place: &Unread, id: UniqueId) -> Result<Option<UploadInfo>> {
         if self.has_upload_expired(id) {
             let _ = self.remove_upload(place.directory, id).await;
             let _ = self.prune(&directories_of(bucket, &place.path)?, Removal::Unused).await;

@@ -11,7 +11,8 @@ use crate::scan::{PAGE_ITEMS_MAX, successor};
 use crate::tree::NewMode;
 use crate::writer::Target;
 use crate::{
-    Condition, Error, Etag, Location, Metadata, ObjectInfo, Parts, Reply, UniqueId, UploadRecord, Writer,
+    Condition, Error, Etag, Location, Metadata, ObjectInfo, Parts, Reply, Result, UniqueId, UploadRecord,
+    Writer,
 };
 use futures::FutureExt;
 use futures::future::join_all;
@@ -56,11 +57,7 @@ fn part_name(number: u16) -> Name {
 }
 
 impl Request {
-    pub(crate) async fn create_upload(
-        &self,
-        location: &Location,
-        metadata: Metadata,
-    ) -> Result<String, Error> {
+    pub(crate) async fn create_upload(&self, location: &Location, metadata: Metadata) -> Result<String> {
         let may_free = self.may(Operation::Unlink) || self.may(Operation::Truncate);
         if !(self.may(Operation::Read) && self.may(Operation::Readdir) && may_free) {
             return Err(Error::Forbidden(
@@ -72,7 +69,7 @@ impl Request {
     }
 
     /// `None` if a directory is gone.
-    async fn make_upload(&self, parent: InodeId, record: Vec<u8>) -> Result<Option<String>, Error> {
+    async fn make_upload(&self, parent: InodeId, record: Vec<u8>) -> Result<Option<String>> {
         let id = self.shared.new_id();
         let recorded = match self.change(PRIVATE.mkdir(parent, id.temporary_name())).await? {
             Ok(Answer::Attr(made)) => self.set_xattr(made.inode, RECORD_XATTR, record).await?,
@@ -89,11 +86,11 @@ impl Request {
         }
     }
 
-    pub(crate) async fn upload_metadata(&self, location: &Location, id: &str) -> Result<Metadata, Error> {
+    pub(crate) async fn upload_metadata(&self, location: &Location, id: &str) -> Result<Metadata> {
         Ok(self.upload(location, id).await?.record.metadata)
     }
 
-    pub(crate) async fn put_part(&self, location: &Location, id: &str, number: u16) -> Result<Writer, Error> {
+    pub(crate) async fn put_part(&self, location: &Location, id: &str, number: u16) -> Result<Writer> {
         if !(1..=PARTS_MAX).contains(&number) {
             return Err(Error::InvalidArgument("the number of a part is between 1 and 10,000"));
         }
@@ -107,7 +104,7 @@ impl Request {
         id: &str,
         after: u16,
         max: usize,
-    ) -> Result<PartPage, Error> {
+    ) -> Result<PartPage> {
         let directory = self.upload(location, id).await?.directory;
         let max = max.min(PAGE_ITEMS_MAX);
         let mut cursor = Cursor::new(directory, successor(&part_text(after)));
@@ -134,7 +131,7 @@ impl Request {
         location: &Location,
         id: &str,
         completion: Completion,
-    ) -> Result<ObjectInfo, Error> {
+    ) -> Result<ObjectInfo> {
         if !(1..=usize::from(PARTS_MAX)).contains(&completion.parts.len()) {
             return Err(Error::InvalidArgument("an upload has between 1 and 10,000 parts"));
         }
@@ -161,7 +158,7 @@ impl Request {
         location: &Location,
         id: &str,
         etag: Etag,
-    ) -> Result<Option<ObjectInfo>, Error> {
+    ) -> Result<Option<ObjectInfo>> {
         let info = match self.head(location).await {
             Err(Error::NoSuchKey) => return Ok(None),
             info => info?,
@@ -177,7 +174,7 @@ impl Request {
         id: &str,
         completion: Completion,
         etag: Etag,
-    ) -> Result<ObjectInfo, Error> {
+    ) -> Result<ObjectInfo> {
         let Completion { parts, headers, condition, .. } = completion;
         let Upload { id, directory, record } = self.upload(location, id).await?;
         if !parts.is_sorted_by(|first, second| first.0 < second.0) {
@@ -199,12 +196,7 @@ impl Request {
     }
 
     /// Returns the sizes of the parts.
-    async fn join(
-        &self,
-        directory: InodeId,
-        parts: &[(u16, Etag)],
-        writer: &mut Writer,
-    ) -> Result<Vec<u64>, Error> {
+    async fn join(&self, directory: InodeId, parts: &[(u16, Etag)], writer: &mut Writer) -> Result<Vec<u64>> {
         let mut sizes = Vec::new();
         for (index, (number, etag)) in parts.iter().enumerate() {
             let part = self.open(directory, &part_name(*number)).await?;
@@ -219,7 +211,7 @@ impl Request {
         Ok(sizes)
     }
 
-    pub(crate) async fn abort_upload(&self, location: &Location, id: &str) -> Result<(), Error> {
+    pub(crate) async fn abort_upload(&self, location: &Location, id: &str) -> Result<()> {
         self.upload(location, id).await?;
         self.end_upload(location, id).await?;
         let _ = self.prune(&location.directories, Removal::Unused).await;
@@ -227,23 +219,23 @@ impl Request {
     }
 
     /// Where the upload with this ID would be.
-    async fn place_of(&self, location: &Location, id: &str) -> Result<(InodeId, UniqueId), Error> {
+    async fn place_of(&self, location: &Location, id: &str) -> Result<(InodeId, UniqueId)> {
         self.find_directory(&location.directories).await?.zip(UniqueId::parse(id)).ok_or(Error::NoSuchUpload)
     }
 
-    async fn end_upload(&self, location: &Location, id: &str) -> Result<(), Error> {
+    async fn end_upload(&self, location: &Location, id: &str) -> Result<()> {
         let (parent, id) = self.place_of(location, id).await?;
         self.remove_upload(parent, id).await
     }
 
     /// The upload with this ID, if it is one of this key.
-    async fn upload(&self, location: &Location, id: &str) -> Result<Upload, Error> {
+    async fn upload(&self, location: &Location, id: &str) -> Result<Upload> {
         let (parent, id) = self.place_of(location, id).await?;
         let upload = self.find_upload(parent, id).await?;
         upload.filter(|upload| upload.record.key == location.key()).ok_or(Error::NoSuchUpload)
     }
 
-    pub(crate) async fn find_upload(&self, parent: InodeId, id: UniqueId) -> Result<Option<Upload>, Error> {
+    pub(crate) async fn find_upload(&self, parent: InodeId, id: UniqueId) -> Result<Option<Upload>> {
         if self.has_upload_expired(id) {
             return Ok(None);
         }
@@ -283,14 +275,14 @@ impl Request {
         })
     }
 
-    async fn remove_parts(&self, directory: &Attr) -> Result<(), Error> {
+    async fn remove_parts(&self, directory: &Attr) -> Result<()> {
         let mut next_cookie = Some(0);
         while let Some(cookie) = next_cookie
             && let Some(page) = self.entries(directory.inode, cookie, CALLS_MAX as u32).await?
         {
             let calls =
                 Vec::from_iter(page.entries.into_iter().map(|entry| self.remove_part(directory, entry)));
-            join_all(calls).await.into_iter().collect::<Result<(), Error>>()?;
+            join_all(calls).await.into_iter().collect::<Result<()>>()?;
             self.commit_if_long().await?;
             next_cookie = page.next_cookie;
         }
@@ -301,7 +293,7 @@ impl Request {
     /// its writer would go on behind a hole. So does a file that the upload's owner has only moved there.
     ///
     /// A user who may write to another's directory can make it look like an upload. So other names stay.
-    async fn remove_part(&self, directory: &Attr, entry: DirEntry) -> Result<(), Error> {
+    async fn remove_part(&self, directory: &Attr, entry: DirEntry) -> Result<()> {
         let text = entry.name.as_bytes();
         let is_part = text.len() == part_text(1).len() && text.iter().all(u8::is_ascii_digit);
         if !is_part && UniqueId::of_temporary(&entry.name).is_none() {

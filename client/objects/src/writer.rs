@@ -11,7 +11,7 @@ use crate::pruning::Removal;
 use crate::record::RECORD_XATTR;
 use crate::request::{CALLER, Request, TRIES_MAX, outcome};
 use crate::tree::{NewMode, error_of_change};
-use crate::{Condition, Error, Etag, Location, Metadata, ObjectInfo, ObjectRecord, Reader, Reply};
+use crate::{Condition, Error, Etag, Location, Metadata, ObjectInfo, ObjectRecord, Reader, Reply, Result};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use mooseng_client::mount::{AccessMode, HandleId, NewFile, WriteMode};
@@ -52,13 +52,13 @@ struct Temporary {
 }
 
 impl Request {
-    pub(crate) async fn put(&self, location: &Location) -> Result<Writer, Error> {
+    pub(crate) async fn put(&self, location: &Location) -> Result<Writer> {
         self.create_beside(location, |parent| self.create(parent, Target::Object(location.clone())).boxed())
             .await
     }
 
     /// `None` if the directory is gone.
-    pub(crate) async fn create(&self, parent: InodeId, target: Target) -> Result<Option<Writer>, Error> {
+    pub(crate) async fn create(&self, parent: InodeId, target: Target) -> Result<Option<Writer>> {
         let NewMode { mode: permissions, umasked } = NewMode::FILE;
         let mode = AccessMode { write: true, ..AccessMode::default() };
         let mut name = None;
@@ -170,7 +170,7 @@ impl Writer {
         etag: Option<Etag>,
         metadata: Metadata,
         condition: &Condition,
-    ) -> Result<ObjectInfo, Error> {
+    ) -> Result<ObjectInfo> {
         let info = self.close(etag, metadata).await?;
         match &self.temporary.target {
             Target::Object(location) => self.rename_object(location, condition).await?,
@@ -188,7 +188,7 @@ impl Writer {
         Ok(info)
     }
 
-    async fn close(&mut self, etag: Option<Etag>, metadata: Metadata) -> Result<ObjectInfo, Error> {
+    async fn close(&mut self, etag: Option<Etag>, metadata: Metadata) -> Result<ObjectInfo> {
         let request = &self.request;
         let Temporary { inode, handle, .. } = self.temporary;
         request.mount().flush(handle).boxed().await?;
@@ -214,7 +214,7 @@ impl Writer {
     }
 
     /// Walks the path again, because a mount may have moved a directory during the upload.
-    async fn rename_object(&self, location: &Location, condition: &Condition) -> Result<(), Error> {
+    async fn rename_object(&self, location: &Location, condition: &Condition) -> Result<()> {
         let request = &self.request;
         let name = &location.name;
         for _ in 0..TRIES_MAX {
@@ -258,7 +258,7 @@ impl Writer {
         parent: InodeId,
         name: &Name,
         expected: Option<ExpectedEntry>,
-    ) -> Result<Result<(), Refusal>, Error> {
+    ) -> Result<Result<(), Refusal>> {
         let op = match self.temporary.name.clone() {
             Some(source_name) => Op::Rename {
                 source_parent: self.temporary.parent,
