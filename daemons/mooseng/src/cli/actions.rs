@@ -1,7 +1,7 @@
 //! Runs an action as a command. Only here, a path may lie in a mount, and a token may come from a file.
 
 use super::client::{self, run_client};
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::ns::mounted::{self, read_path};
 use super::output::{print_json, print_line};
 use super::redeem::read_token;
@@ -49,7 +49,7 @@ pub(super) fn with_local_parser(argument: Arg) -> Arg {
     }
 }
 
-pub(super) fn run(action: &Entry, matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn run(action: &Entry, matches: &ArgMatches) -> Result<()> {
     let surface = if matches.get_flag("json") { Surface::Json } else { Surface::Text };
     let read = if action.name == WITHOUT_SESSION { client::read_unchecked } else { client::read_settings };
     run_client(read(matches)?, async |mut admin| {

@@ -1,6 +1,6 @@
 //! Lists or verifies the archive of a metalogger. It needs no cluster.
 
-use super::failure::{CliError, problem};
+use super::failure::{CliError, Result, problem};
 use super::output::{count, escaped, print_json, print_line, table};
 use super::process::run_main;
 use mooseng_admin::error::{EXIT_ERROR, EXIT_WARNING};
@@ -13,7 +13,7 @@ use mooseng_meta_logger::verify::{self, Verdict};
 use serde::Serialize;
 use std::path::Path;
 
-pub(super) fn verify(directory: &Path, is_json: bool) -> Result<(), CliError> {
+pub(super) fn verify(directory: &Path, is_json: bool) -> Result<()> {
     let Verdict { files, entries, points, gaps, problems, warnings, end } = read(directory, verify::run)?;
     let outcome = match (problems.is_empty(), warnings.is_empty()) {
         (true, true) => Ok(()),
@@ -40,7 +40,7 @@ pub(super) fn verify(directory: &Path, is_json: bool) -> Result<(), CliError> {
     outcome
 }
 
-pub(super) fn list(directory: &Path, is_json: bool) -> Result<(), CliError> {
+pub(super) fn list(directory: &Path, is_json: bool) -> Result<()> {
     let listing = read(directory, restore::list)?;
     match is_json {
         true => print_json(&Contents::of(&listing)),
@@ -49,10 +49,7 @@ pub(super) fn list(directory: &Path, is_json: bool) -> Result<(), CliError> {
 }
 
 /// Runs a job on an archive, which its metalogger may be writing.
-pub(super) fn read<T>(
-    directory: &Path,
-    job: impl AsyncFnOnce(&Env) -> Result<T, RestoreError>,
-) -> Result<T, CliError> {
+pub(super) fn read<T>(directory: &Path, job: impl AsyncFnOnce(&Env) -> Result<T, RestoreError>) -> Result<T> {
     let result = run_main(async { Ok(job(&RealEnv::for_reading(directory)?.handle()).await) })?;
     result.map_err(|error| problem(directory, error))
 }

@@ -7,7 +7,7 @@ mod search;
 mod verify;
 
 use super::client::with_subcommands;
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use clap::{Command, Subcommand};
 use mooseng_admin::call;
 use mooseng_admin::context::Admin;
@@ -60,7 +60,7 @@ pub(super) fn command() -> Command {
     with_subcommands::<AuditCommand>("audit", "Search and verify the audit log, and report on it")
 }
 
-pub(super) async fn run(admin: &Admin, command: AuditCommand) -> Result<(), CliError> {
+pub(super) async fn run(admin: &Admin, command: AuditCommand) -> Result<()> {
     match command {
         AuditCommand::Search { conditions, period, format } => {
             search::run(admin, conditions, period, format).await
@@ -81,7 +81,7 @@ struct Metalogger {
 }
 
 /// Never empty. Silent ones come last.
-async fn metaloggers(admin: &Admin, wanted: Option<&str>) -> Result<Vec<Metalogger>, CliError> {
+async fn metaloggers(admin: &Admin, wanted: Option<&str>) -> Result<Vec<Metalogger>> {
     let mut listed =
         call!(admin.leader(), MetaloggersClient::list_metaloggers, ListMetaloggersRequest {})?.metaloggers;
     listed.retain(|one| one.report.as_ref().is_none_or(|report| !report.address.is_empty()));
@@ -105,7 +105,7 @@ async fn metaloggers(admin: &Admin, wanted: Option<&str>) -> Result<Vec<Metalogg
 }
 
 impl Metalogger {
-    fn client(&self) -> Result<&AuditClient, CliError> {
+    fn client(&self) -> Result<&AuditClient> {
         self.client.as_ref().ok_or_else(|| self.failed("it is silent; start it"))
     }
 

@@ -4,7 +4,7 @@ pub(super) mod held;
 mod target;
 
 use super::client::{self, run_client};
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::output::{count, escaped, human_size, print_json, print_line};
 use super::restore::plan::advise;
 use super::{archive, master_keys};
@@ -63,7 +63,7 @@ pub(super) struct VerifyOptions {
     json: bool,
 }
 
-pub(super) fn show(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn show(matches: &ArgMatches) -> Result<()> {
     let ShowOptions { path, json } = client::parse(matches)?;
     if path.is_dir() {
         archive::list(&path, json)
@@ -72,7 +72,7 @@ pub(super) fn show(matches: &ArgMatches) -> Result<(), CliError> {
     }
 }
 
-pub(super) fn verify(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn verify(matches: &ArgMatches) -> Result<()> {
     let VerifyOptions { path, master_key, json } = client::parse(matches)?;
     if path.is_dir() {
         return archive::verify(&path, json);
@@ -88,7 +88,7 @@ pub(super) fn verify(matches: &ArgMatches) -> Result<(), CliError> {
     advise("data      not checked; `mooseng backup ls` lists the backups that are still held", matches)
 }
 
-pub(super) fn create(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn create(matches: &ArgMatches) -> Result<()> {
     let options: CreateOptions = client::parse(matches)?;
     let path = &options.file;
     let (settings, mut target) = (client::read_settings(matches)?, FileTarget::create(path)?);
@@ -118,7 +118,7 @@ fn check_groups(info: &ImageInfo, states: &[State]) -> Result<(), String> {
 }
 
 /// Fails if the key could not restore this state. Returns the outcome of the verification.
-fn check_master_key(named: Option<&PathBuf>, state: &State) -> Result<&'static str, CliError> {
+fn check_master_key(named: Option<&PathBuf>, state: &State) -> Result<&'static str> {
     if state.hosts.authority().is_none() {
         return Ok("intact");
     }
@@ -156,12 +156,7 @@ pub(super) fn name_file(path: &Path, error: BackupError) -> BackupError {
     error.0.strip_prefix("file: ").map(|why| about(path, why)).unwrap_or(error)
 }
 
-pub(super) fn print_info(
-    path: &Path,
-    outcome: &str,
-    info: &ImageInfo,
-    as_json: bool,
-) -> Result<(), CliError> {
+pub(super) fn print_info(path: &Path, outcome: &str, info: &ImageInfo, as_json: bool) -> Result<()> {
     let (cluster, time) = (ClusterId(info.cluster), utc(WallTime(info.time)));
     if as_json {
         return print_json(&Description {

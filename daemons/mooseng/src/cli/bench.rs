@@ -4,7 +4,7 @@ mod fill;
 
 use super::actions::json_flag;
 use super::client;
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::output::{count, print_bytes, print_line};
 use super::process::{run_main, stop_signal};
 use clap::{Arg, ArgMatches, Command, Subcommand};
@@ -75,7 +75,7 @@ pub(super) fn command() -> Command {
         .subcommand_required(true)
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn run(matches: &ArgMatches) -> Result<()> {
     if let Some(matches) = matches.subcommand_matches(fill::NAME) {
         return fill::run(matches);
     }
@@ -128,10 +128,7 @@ struct Output {
 }
 
 impl Options {
-    fn with_database(
-        &self,
-        work: impl AsyncFnOnce(&Database) -> Result<Output, CliError>,
-    ) -> Result<(), CliError> {
+    fn with_database(&self, work: impl AsyncFnOnce(&Database) -> Result<Output>) -> Result<()> {
         let location = self.location.clone().map_or_else(Database::default_location, Ok)?;
         run_main(async {
             let database = Database::open(&location).await?;
@@ -141,12 +138,12 @@ impl Options {
         })
     }
 
-    fn print(&self, output: Output) -> Result<(), CliError> {
+    fn print(&self, output: Output) -> Result<()> {
         if self.json { print_line(output.json) } else { print_bytes(output.text.as_bytes()) }
     }
 }
 
-async fn measure(database: &Database, job: Job) -> Result<Output, CliError> {
+async fn measure(database: &Database, job: Job) -> Result<Output> {
     let first_signal = stop_signal()?;
     let job = job.start(database).await?;
     let id = job.id();
@@ -182,7 +179,7 @@ async fn measure(database: &Database, job: Job) -> Result<Output, CliError> {
     Ok(Output { json: to_json(&run), text })
 }
 
-async fn find(database: &Database, id: Option<i64>) -> Result<Run, CliError> {
+async fn find(database: &Database, id: Option<i64>) -> Result<Run> {
     let id = match id {
         Some(id) => id,
         None => database.runs(1).await?.first().ok_or_else(|| CliError::Other(NO_RUNS.to_owned()))?.id,
@@ -190,7 +187,7 @@ async fn find(database: &Database, id: Option<i64>) -> Result<Run, CliError> {
     Ok(database.run(id).await?)
 }
 
-async fn compare(database: &Database, run: Option<i64>, other: Option<i64>) -> Result<Output, CliError> {
+async fn compare(database: &Database, run: Option<i64>, other: Option<i64>) -> Result<Output> {
     let run = find(database, run).await?;
     let comparison = match other {
         Some(other) => Comparison::between(&run, &database.run(other).await?)?,
@@ -199,19 +196,19 @@ async fn compare(database: &Database, run: Option<i64>, other: Option<i64>) -> R
     Ok(Output { json: to_json(&comparison), text: text::comparison(&comparison) })
 }
 
-async fn list_runs(database: &Database) -> Result<Output, CliError> {
+async fn list_runs(database: &Database) -> Result<Output> {
     let runs = database.runs(RUNS_LISTED).await?;
     let text = if runs.is_empty() { format!("{NO_RUNS}\n") } else { text::runs(&runs) };
     Ok(Output { json: json!({ "runs": runs }), text })
 }
 
-async fn history(database: &Database, filter: HistoryFilter) -> Result<Output, CliError> {
+async fn history(database: &Database, filter: HistoryFilter) -> Result<Output> {
     let histories = database.history(&filter).await?;
     let text = if histories.is_empty() { format!("{NO_RUNS}\n") } else { text::histories(&histories) };
     Ok(Output { json: json!({ "histories": histories }), text })
 }
 
-async fn import(database: &Database, files: &[PathBuf]) -> Result<Output, CliError> {
+async fn import(database: &Database, files: &[PathBuf]) -> Result<Output> {
     let mut ids = Vec::new();
     for file in files {
         let failed = |why: String| CliError::Other(format!("{}: {why}", file.display()));

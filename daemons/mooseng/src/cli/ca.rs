@@ -1,6 +1,6 @@
 //! `mooseng security ca rotate`: replaces the cluster's CA and master key.
 
-use super::failure::CliError;
+use super::failure::Result;
 use super::output::print_line;
 use super::{credential, renewal};
 use clap::Args;
@@ -41,7 +41,7 @@ pub(super) struct RotateOptions {
     consent: Consent,
 }
 
-pub(super) async fn run(admin: &Admin, options: RotateOptions) -> Result<(), CliError> {
+pub(super) async fn run(admin: &Admin, options: RotateOptions) -> Result<()> {
     let mut keys = KeyClient::new(admin.leader().into_route());
     rotate(admin, &options).await?;
     if options.forget {
@@ -53,7 +53,7 @@ pub(super) async fn run(admin: &Admin, options: RotateOptions) -> Result<(), Cli
     Ok(())
 }
 
-async fn rotate(admin: &Admin, options: &RotateOptions) -> Result<(), CliError> {
+async fn rotate(admin: &Admin, options: &RotateOptions) -> Result<()> {
     let RotateOptions { force, forget, consent } = *options;
     let Admin { env, settings, .. } = admin;
     // The command's own credential takes part, like that of a mount.

@@ -1,7 +1,7 @@
 //! `mooseng file cache`: walks a tree in a mount, and asks the mount to warm, count or drop each file in its disk cache.
 
 use super::actions::json_flag;
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::output::{count, escaped, human_size, print_json, print_line};
 use clap::{Arg, ArgMatches, Command, value_parser};
 
@@ -38,7 +38,7 @@ pub(super) fn command() -> Command {
         )
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn run(matches: &ArgMatches) -> Result<()> {
     let (name, matches) = matches.subcommand().expect("clap requires a subcommand");
     let (_, action, _) = ACTIONS.into_iter().find(|known| known.0 == name).expect("a known subcommand");
     let path: &PathBuf = matches.get_one("path").expect("clap requires a path");
@@ -165,7 +165,7 @@ fn describe(path: &Path, error: &io::Error) -> String {
     }
 }
 
-fn print(totals: &TreeTotals, stats: DiskCacheStats, as_json: bool) -> Result<(), CliError> {
+fn print(totals: &TreeTotals, stats: DiskCacheStats, as_json: bool) -> Result<()> {
     if as_json {
         let cache = WholeCache {
             bytes: stats.bytes,

@@ -1,7 +1,7 @@
 //! `mooseng cluster capacity`: when the chunk servers will be full, by a console's history.
 
 use super::console::Consoles;
-use super::failure::CliError;
+use super::failure::Result;
 use super::output::{human_size, long_duration, print_json, print_line};
 use crate::settings::{ByteSize, FromText};
 use clap::Args;
@@ -29,7 +29,7 @@ fn disks(text: &str) -> Result<u64, &'static str> {
     bytes().ok_or("write a size such as 16TiB, or a count and a size such as 2x16TiB")
 }
 
-pub(super) async fn run(admin: &Admin, options: CapacityOptions) -> Result<(), CliError> {
+pub(super) async fn run(admin: &Admin, options: CapacityOptions) -> Result<()> {
     let plan = CapacityPlan { add_bytes: options.add, class: options.class };
     let capacity: Capacity = Consoles::find(admin).await?.ask(Question::Capacity(plan.clone())).await?;
     if options.json {

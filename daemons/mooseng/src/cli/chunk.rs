@@ -6,7 +6,7 @@ mod disks;
 mod health;
 
 use super::credential::{self, CREDENTIAL, HOST_CREDENTIAL};
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::host::{configured_kind, failure_at};
 use super::members_file::{self, MEMBERS_FILE};
 use super::meta::HOST;
@@ -110,7 +110,7 @@ pub(super) fn command() -> Command {
         .after_help(reload::HELP)
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn run(matches: &ArgMatches) -> Result<()> {
     let settings = settings(&SECTION, matches)?;
     let data = own_data(&settings)?;
     let mut config = server_config(&settings)?;
@@ -173,7 +173,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 }
 
 /// The only data directory. `None` for the server of a host, which has a list of disks.
-fn own_data(settings: &RoleSettings) -> Result<Option<PathBuf>, CliError> {
+fn own_data(settings: &RoleSettings) -> Result<Option<PathBuf>> {
     match (settings.text("disks"), settings.text("data")) {
         (None, _) => Ok(Some(settings.get("data")?)),
         (Some(_), None) => Ok(None),
@@ -183,7 +183,7 @@ fn own_data(settings: &RoleSettings) -> Result<Option<PathBuf>, CliError> {
     }
 }
 
-fn watch_disks(settings: &RoleSettings, list: DiskList, locks: Arc<HostDisks>) -> Result<(), CliError> {
+fn watch_disks(settings: &RoleSettings, list: DiskList, locks: Arc<HostDisks>) -> Result<()> {
     let directory: PathBuf = settings.get("disks")?;
     let defaults = DiskDefaults {
         locks,
@@ -203,7 +203,7 @@ fn log_start(config: &ChunkServerConfig, data: Option<&Path>) {
     }
 }
 
-fn store_config(settings: &RoleSettings, is_spinning: bool) -> Result<StoreConfig, CliError> {
+fn store_config(settings: &RoleSettings, is_spinning: bool) -> Result<StoreConfig> {
     let usual = if is_spinning { StoreConfig::spinning() } else { StoreConfig::default() };
     let ByteSize(segment) = settings.find("segment")?.unwrap_or(ByteSize(usual.segment_bytes));
     if !segment.is_multiple_of(1 << 20) || !((1 << 20)..=(1 << 30)).contains(&segment) {
@@ -221,7 +221,7 @@ fn store_config(settings: &RoleSettings, is_spinning: bool) -> Result<StoreConfi
 }
 
 /// Also checks the keys that the server itself does not use.
-fn server_config(settings: &RoleSettings) -> Result<ChunkServerConfig, CliError> {
+fn server_config(settings: &RoleSettings) -> Result<ChunkServerConfig> {
     let mut config = ChunkServerConfig::new(settings.get("server")?, settings.get("listen")?);
     config.metadata = settings.get("metadata")?;
     config.cluster = settings.find("cluster")?;

@@ -1,7 +1,7 @@
 //! Shared code for the subcommands that act as clients of a cluster.
 
 use super::credential::{self, CREDENTIAL, METADATA};
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::members_file::MEMBERS_FILE;
 use super::ns::mounted;
 use super::ns::with_namespace;
@@ -33,7 +33,7 @@ pub(super) const ROLES: [Role; 3] = [Role::Operator, Role::Reader, Role::Auditor
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);
 
 /// If an argument is a path below a mount point, this asks the cluster whether that path is unambiguous.
-pub(super) fn read_settings(matches: &ArgMatches) -> Result<ClientSettings, CliError> {
+pub(super) fn read_settings(matches: &ArgMatches) -> Result<ClientSettings> {
     let chosen = read_unchecked(matches)?;
     let paths = mounted::paths(matches);
     if paths.iter().any(|path| path.mount().is_some()) {
@@ -48,7 +48,7 @@ pub(super) fn read_settings(matches: &ArgMatches) -> Result<ClientSettings, CliE
 }
 
 /// Opens no session. The caller must pass its paths to [`mounted::check`].
-pub(super) fn read_unchecked(matches: &ArgMatches) -> Result<ClientSettings, CliError> {
+pub(super) fn read_unchecked(matches: &ArgMatches) -> Result<ClientSettings> {
     let settings = with_default_file(settings(&SECTION, matches)?)?;
     let paths = mounted::paths(matches);
     let mounts = Vec::from_iter(paths.iter().filter_map(|path| path.mount()));
@@ -70,7 +70,7 @@ pub(super) fn read_unchecked(matches: &ArgMatches) -> Result<ClientSettings, Cli
 }
 
 /// Prefers this user's credential to that of the mount, which may have fewer rights.
-fn of_mount(settings: &RoleSettings, mount: &NamedMount) -> Result<ClientSettings, CliError> {
+fn of_mount(settings: &RoleSettings, mount: &NamedMount) -> Result<ClientSettings> {
     let servers = Vec::from_iter(mount.origin.servers.iter().map(|server| Address::new(server.as_str())));
     // An absolute path may be meant for this computer's own cluster, so it never selects another.
     let is_binding = settings.is_explicit(CREDENTIAL.name) || mount.other_meaning.is_some();
@@ -85,7 +85,7 @@ fn of_mount(settings: &RoleSettings, mount: &NamedMount) -> Result<ClientSetting
     })
 }
 
-fn configured(settings: &RoleSettings) -> Result<ClientSettings, CliError> {
+fn configured(settings: &RoleSettings) -> Result<ClientSettings> {
     let servers = credential::servers(settings, &ROLES)?;
     let timeout = settings.at_least("timeout", TIMEOUT_MIN)?;
     if let Some(region) = settings.find::<String>("region")? {
@@ -95,7 +95,7 @@ fn configured(settings: &RoleSettings) -> Result<ClientSettings, CliError> {
     Ok(ClientSettings { servers, timeout, credential: credential::selected(settings, &ROLES)? })
 }
 
-fn is_of_same_cluster(credential: &Path, mount: &NamedMount) -> Result<bool, CliError> {
+fn is_of_same_cluster(credential: &Path, mount: &NamedMount) -> Result<bool> {
     let trusted = credentials::load(credential)?.authorities;
     Ok(trusted.iter().any(|authority| mount.origin.authorities.contains(&authority.0.to_vec())))
 }
@@ -129,7 +129,7 @@ pub(super) fn command<A: Args>() -> Command {
     flags(local_command::<A>())
 }
 
-pub(super) fn parse<A: FromArgMatches>(matches: &ArgMatches) -> Result<A, CliError> {
+pub(super) fn parse<A: FromArgMatches>(matches: &ArgMatches) -> Result<A> {
     A::from_arg_matches(matches).map_err(|error| CliError::Usage(error.to_string()))
 }
 
@@ -139,17 +139,15 @@ pub(super) fn with_subcommands<V: Subcommand>(name: &'static str, about: &'stati
 }
 
 /// Parses the client settings and the chosen subcommand.
-pub(super) fn parse_subcommand<V: FromArgMatches>(
-    matches: &ArgMatches,
-) -> Result<(ClientSettings, V), CliError> {
+pub(super) fn parse_subcommand<V: FromArgMatches>(matches: &ArgMatches) -> Result<(ClientSettings, V)> {
     Ok((read_settings(matches)?, parse(matches)?))
 }
 
 /// Runs a command that needs nothing but its options and the cluster.
 pub(super) fn run<A: FromArgMatches>(
     matches: &ArgMatches,
-    command: impl AsyncFnOnce(&Admin, A) -> Result<(), CliError>,
-) -> Result<(), CliError> {
+    command: impl AsyncFnOnce(&Admin, A) -> Result<()>,
+) -> Result<()> {
     let (settings, options) = parse_subcommand(matches)?;
     run_client(settings, async |admin| command(&admin, options).await)
 }
@@ -157,8 +155,8 @@ pub(super) fn run<A: FromArgMatches>(
 /// Runs a subcommand in a diskless environment, with a credential that the servers do not refuse.
 pub(super) fn run_client<T>(
     settings: ClientSettings,
-    subcommand: impl AsyncFnOnce(Admin) -> Result<T, CliError>,
-) -> Result<T, CliError> {
+    subcommand: impl AsyncFnOnce(Admin) -> Result<T>,
+) -> Result<T> {
     let path = credential::of_client(settings.credential.clone(), &settings.servers, &ROLES)?;
     run_without_credential(async |env| {
         let stored = credential::adopt(&env, &path)?;
@@ -168,9 +166,7 @@ pub(super) fn run_client<T>(
     })
 }
 
-pub(super) fn run_without_credential<T>(
-    subcommand: impl AsyncFnOnce(RealEnv) -> Result<T, CliError>,
-) -> Result<T, CliError> {
+pub(super) fn run_without_credential<T>(subcommand: impl AsyncFnOnce(RealEnv) -> Result<T>) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| CliError::Other(format!("cannot start the runtime: {error}")))?;
     runtime.block_on(async { subcommand(RealEnv::without_disk()?).await })

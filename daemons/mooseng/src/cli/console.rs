@@ -7,7 +7,7 @@ pub(super) use asking::{Consoles, links, time_ago};
 
 use super::client::{self, run_client, with_default_file};
 use super::credential::{self, CREDENTIAL, METADATA};
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::host::with_port;
 use super::members_file::MEMBERS_FILE;
 use super::output::print_line;
@@ -99,13 +99,13 @@ pub(super) fn link_command() -> Command {
     )
 }
 
-pub(super) fn print_links(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn print_links(matches: &ArgMatches) -> Result<()> {
     run_client(client::read_settings(matches)?, async |admin| {
         links(&admin.env, &admin.settings).await?.iter().try_for_each(print_line)
     })
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn run(matches: &ArgMatches) -> Result<()> {
     let settings = with_default_file(settings(&SECTION, matches)?)?;
     if let Some(file) = matches.get_one::<PathBuf>(CERTIFY) {
         return run_main(run_until_signal(certify(&settings, file.clone())));
@@ -123,7 +123,7 @@ async fn listen<T, E: Display>(
     settings: &RoleSettings,
     key: &'static str,
     bind: impl AsyncFn(Address) -> Result<T, E>,
-) -> Result<T, CliError> {
+) -> Result<T> {
     let host: String = settings.get("address")?;
     let port = u16::try_from(settings.get::<u64>(key)?);
     let address = with_port(&host, port.map_err(|_| settings.invalid(key, "is out of range", "0 to 65535"))?);
@@ -135,7 +135,7 @@ async fn listen<T, E: Display>(
 }
 
 /// Other users of the computer may not read the history.
-async fn open_store(path: &Path) -> Result<Store, CliError> {
+async fn open_store(path: &Path) -> Result<Store> {
     let failed = |error: &dyn Display| CliError::Other(format!("{}: {error}", path.display()));
     File::options().create(true).append(true).mode(0o600).open(path).map_err(|error| failed(&error))?;
     for extension in ["sqlite", "sqlite-wal", "sqlite-shm"] {
@@ -145,20 +145,20 @@ async fn open_store(path: &Path) -> Result<Store, CliError> {
 }
 
 /// Also returns the metadata servers.
-fn certifier(settings: &RoleSettings, saved: PathBuf) -> Result<(Certifier, Vec<Address>), CliError> {
+fn certifier(settings: &RoleSettings, saved: PathBuf) -> Result<(Certifier, Vec<Address>)> {
     let servers = credential::servers(settings, &ROLES)?;
     let source = credential::of_client(credential::selected(settings, &ROLES)?, &servers, &ROLES)?;
     let names = settings.find("name")?.into_iter().chain([settings.get("address")?]).collect();
     Ok((Certifier::new(source, saved, names)?, servers))
 }
 
-async fn certify(settings: &RoleSettings, file: PathBuf) -> Result<(), CliError> {
+async fn certify(settings: &RoleSettings, file: PathBuf) -> Result<()> {
     let (mut certifier, servers) = certifier(settings, file)?;
     certifier.keep(&RealEnv::without_disk()?, Receiver::Group(&servers)).await;
     Ok(())
 }
 
-async fn serve(settings: &RoleSettings) -> Result<(), CliError> {
+async fn serve(settings: &RoleSettings) -> Result<()> {
     let reloader = Reloader::new(settings, |_| Ok(()))?;
     let collector = settings.find("otlp")?;
     let name: String = settings.find("name")?.unwrap_or(settings.get("address")?);

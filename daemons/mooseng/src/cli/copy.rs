@@ -5,7 +5,7 @@ mod path;
 pub(super) mod restore;
 pub(super) mod rollback;
 
-use super::failure::{CliError, problem};
+use super::failure::{CliError, Result, problem};
 use super::output::{count, escaped, long_duration};
 use super::process::{raise_open_files_limit, runtime, stop_signal};
 use mooseng_client::copier::{Copier, Failure, Report};
@@ -27,7 +27,7 @@ const INTERRUPTED: &str = "interrupted; repeat the command to finish";
 /// Fails unless the copy is complete. `base` is the directory that the copier gets as its target.
 ///
 /// After the first stop signal, the copier removes what is unfinished. After a second, a repeat does.
-fn run_copier(base: &Path, work: impl FnOnce(Copier<'_, SystemFiles>) -> Report) -> Result<Report, CliError> {
+fn run_copier(base: &Path, work: impl FnOnce(Copier<'_, SystemFiles>) -> Report) -> Result<Report> {
     raise_open_files_limit();
     // The copier names each mode.
     rustix::process::umask(Mode::empty());
@@ -51,7 +51,7 @@ fn run_copier(base: &Path, work: impl FnOnce(Copier<'_, SystemFiles>) -> Report)
     judge(base, work(Copier::new(&files, u64::from_le_bytes(run))))
 }
 
-fn judge(base: &Path, report: Report) -> Result<Report, CliError> {
+fn judge(base: &Path, report: Report) -> Result<Report> {
     let line = |failure: &Failure| failed(&below(base, &failure.path), &failure.error);
     if report.fatal.is_none()
         && let Some(paths) = first_of(base, &report.replaced)

@@ -6,7 +6,7 @@ pub(super) mod tokens;
 pub(super) use mooseng_fs::credentials::{directory, own_directory};
 pub(super) use mooseng_fs::renewal::{adopt, adopt_and_follow, follow};
 
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::{members_file, renewal, up};
 use crate::credentials::{self, CredentialError, DIRECTORY_VARIABLE, LocalAuthority};
 use crate::settings::{RoleSettings, SettingKey, SettingsError, key};
@@ -70,11 +70,7 @@ pub(super) fn selected(settings: &RoleSettings, roles: &[Role]) -> Result<Option
 }
 
 /// The file of a client of `servers`. In the directory, it takes the first of `roles` that has one.
-pub(super) fn of_client(
-    selected: Option<PathBuf>,
-    servers: &[Address],
-    roles: &[Role],
-) -> Result<PathBuf, CliError> {
+pub(super) fn of_client(selected: Option<PathBuf>, servers: &[Address], roles: &[Role]) -> Result<PathBuf> {
     let paths = default_paths(roles);
     // A file that cannot be reached gives its own error.
     let installed = || paths.clone().find(|path| path.try_exists().unwrap_or(true));
@@ -88,7 +84,7 @@ pub(super) fn of_client(
 
 /// The metadata servers of a client: those of a flag or variable, of the members file, of the settings file, of its
 /// credential, of a running `mooseng up`, or else the default.
-pub(super) fn servers(settings: &RoleSettings, roles: &[Role]) -> Result<Vec<Address>, CliError> {
+pub(super) fn servers(settings: &RoleSettings, roles: &[Role]) -> Result<Vec<Address>> {
     let configured: Vec<Address> = settings.get(METADATA.name)?;
     let saved = members_file::configured(settings)?.and_then(|path| members_file::load(&path));
     let found = match saved {
@@ -112,7 +108,7 @@ pub(super) fn adopt_for_server(
     settings: &RoleSettings,
     principal: &Principal,
     (servers, members): (&[Address], &MemberList),
-) -> Result<(), CliError> {
+) -> Result<()> {
     let path =
         configured(settings)?.unwrap_or_else(|| directory().join(LocalAuthority::file_name(principal)));
     adopt_and_follow(env, &path)?;
@@ -136,7 +132,7 @@ pub(super) fn adopt_for_server(
 }
 
 /// Fails if a certificate prevents the connection to some of the servers, and none accepts it. Retries would not help.
-pub(super) async fn check_accepted(env: &RealEnv, servers: &[Address]) -> Result<(), CliError> {
+pub(super) async fn check_accepted(env: &RealEnv, servers: &[Address]) -> Result<()> {
     let connect =
         |address| async move { (address, timeout(env, CHECK_MAX, env.net().connect(address)).await) };
     let (mut attempts, mut refusal) = (servers.iter().map(connect).collect::<FuturesUnordered<_>>(), None);

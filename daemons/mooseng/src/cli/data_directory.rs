@@ -4,7 +4,7 @@
 //! when the disk is mounted. So a server creates none by itself.
 
 use super::actions::flag;
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::host::failure_at;
 use super::process::{create_data_dir, run_until_signal};
 use clap::{Arg, ArgMatches};
@@ -21,13 +21,12 @@ pub(super) const RUNNING: &str = "running";
 
 /// It is no setting, so that it cannot stay in a file.
 pub(super) fn create_argument() -> Arg {
-    flag(
-        CREATE,
-        "Create a store if the data directory has none; only for the first start of a server without a host",
-    )
+    let help =
+        "Create a store if the data directory has none; only for the first start of a server without a host";
+    flag(CREATE, help)
 }
 
-pub(super) fn has_store(data: &Path) -> Result<bool, CliError> {
+pub(super) fn has_store(data: &Path) -> Result<bool> {
     match fs::metadata(data) {
         Ok(found) if !found.is_dir() => Ok(false),
         _ => data.join("identity").try_exists().map_err(failure_at(data)),
@@ -35,7 +34,7 @@ pub(super) fn has_store(data: &Path) -> Result<bool, CliError> {
 }
 
 /// Refuses a directory without a store, unless the command line allows a new one.
-pub(super) fn check(data: &Path, matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn check(data: &Path, matches: &ArgMatches) -> Result<()> {
     if matches.get_flag(CREATE) {
         return create_data_dir(data);
     }
@@ -74,7 +73,7 @@ pub(super) async fn serve<X: Display>(
     env: &RealEnv,
     path: PathBuf,
     server: impl Future<Output = Result<(), X>>,
-) -> Result<(), CliError> {
+) -> Result<()> {
     let has_crashed = path.exists();
     // A server must also start on a full disk.
     let _ = File::options().create(true).append(true).mode(0o600).open(&path);

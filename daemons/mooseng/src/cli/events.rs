@@ -1,7 +1,7 @@
 //! `mooseng cluster events`: the state changes of all processes, as a console has stored them.
 
 use super::console::{Consoles, time_ago};
-use super::failure::CliError;
+use super::failure::Result;
 use super::output::{escaped, print_line};
 use clap::Args;
 use mooseng_admin::action::to_json;
@@ -37,7 +37,7 @@ pub(super) fn line(Event { time, level, source, message, .. }: &Event) -> String
     escaped(&format!("{time}  {level:7}  {source:9}  {message}"))
 }
 
-pub(super) async fn run(admin: &Admin, options: EventsOptions) -> Result<(), CliError> {
+pub(super) async fn run(admin: &Admin, options: EventsOptions) -> Result<()> {
     let mut consoles = Consoles::find(admin).await?;
     let mut filter = EventFilter {
         since: options.since.map(|time| time_ago(&admin.env, time)),

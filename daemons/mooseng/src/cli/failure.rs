@@ -41,6 +41,8 @@ pub(super) fn is_check(arguments: &[OsString]) -> bool {
     CHECKS.iter().any(|check| check.split(' ').enumerate().all(has_word))
 }
 
+pub(super) type Result<T, E = CliError> = std::result::Result<T, E>;
+
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CliError {
     #[error(transparent)]

@@ -3,7 +3,7 @@
 use super::actions::flag;
 use super::backup::leader_client;
 use super::client::{self, run_client};
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::output::{count, escaped, path_text, print_json, print_line};
 use clap::{ArgMatches, Command};
 use mooseng_core::time::WallTime;
@@ -21,7 +21,7 @@ pub(super) fn command() -> Command {
     client::flags(command)
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn run(matches: &ArgMatches) -> Result<()> {
     let settings = client::read_settings(matches)?;
     run_client(settings, async |admin| {
         let (mut leader, verify) = (leader_client(&admin), matches.get_flag("verify"));

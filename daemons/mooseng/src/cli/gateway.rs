@@ -1,7 +1,7 @@
 //! `mooseng server gateway`: the only process of a cluster that talks to other regions.
 
 use super::credential::{self, CREDENTIAL, METADATA};
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::members_file::{self, MEMBERS_FILE};
 use super::process::{exit_with_parent, parent_argument, raise_open_files_limit, run_main, run_until_signal};
 use super::reload::{LOG_FORMAT, LOG_LEVEL, Reloader};
@@ -50,7 +50,7 @@ pub(super) fn command() -> Command {
     SECTION.flags(Command::new("gateway").about("Run a gateway to other regions").arg(parent_argument()))
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn run(matches: &ArgMatches) -> Result<()> {
     let settings = settings(&SECTION, matches)?;
     let mut config = gateway_config(&settings)?;
     let path =
@@ -80,7 +80,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 }
 
 /// The name is still empty, because the credential has it.
-fn gateway_config(settings: &RoleSettings) -> Result<GatewayConfig, CliError> {
+fn gateway_config(settings: &RoleSettings) -> Result<GatewayConfig> {
     let is_wildcard =
         |address: &Address| ["0.0.0.0", "::"].contains(&host_of(address.as_str()).trim_matches(['[', ']']));
     let listen: Address = settings.get("listen")?;

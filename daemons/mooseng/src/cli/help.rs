@@ -1,6 +1,6 @@
 //! `mooseng help`: prints the help of a command or a completion script, or writes the man pages.
 
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::output::print_line;
 use super::{client, manual, tree};
 use clap::{ArgMatches, Args, ValueHint};
@@ -23,7 +23,7 @@ pub(super) struct HelpOptions {
     completion: Option<Shell>,
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn run(matches: &ArgMatches) -> Result<()> {
     let options: HelpOptions = client::parse(matches)?;
     if let Some(directory) = options.man {
         return manual::write_all(&directory).map_err(|error| {

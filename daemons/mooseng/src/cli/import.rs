@@ -12,7 +12,7 @@ mod tree;
 mod verify;
 
 use super::client::parse_subcommand;
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::ns::with_namespace;
 use super::output::{count, escaped, print_line};
 use crate::settings::FromText;
@@ -77,7 +77,7 @@ fn time(text: &str) -> Result<Duration, String> {
     Duration::from_text(text).map_err(|why| format!("it {why}; write {}", Duration::FORM))
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn run(matches: &ArgMatches) -> Result<()> {
     let (settings, options) = parse_subcommand::<ImportOptions>(matches)?;
     let choices = options.moosefs.then(|| BTreeMap::from_iter(options.classes.clone()));
     if !rustix::process::geteuid().is_root() {
@@ -104,7 +104,7 @@ fn import(
     trees: &Trees,
     options: &ImportOptions,
     choices: Option<BTreeMap<String, String>>,
-) -> Result<(), CliError> {
+) -> Result<()> {
     let is_moosefs = choices.is_some();
     let mut record = Record::open(&options.state, trees, options.overwrite)?;
     let mut classes = ClassTable::default();
@@ -134,7 +134,7 @@ fn import(
 }
 
 /// Not before the end: a pass needs space for a second version of each changed file.
-fn set_quotas_and_retentions(settings: ClientSettings, trees: &Trees) -> Result<(), CliError> {
+fn set_quotas_and_retentions(settings: ClientSettings, trees: &Trees) -> Result<()> {
     let retentions = moosefs::trash_times(&trees.source)?;
     let quotas = moosefs::quotas(&trees.source)?;
     for loss in quotas.iter().filter_map(|(path, quota)| quota.loss(&trees.source.join(path))) {

@@ -2,7 +2,7 @@
 //! `security ca rotate --forget` removes any.
 
 use super::credential;
-use super::failure::{CliError, unless_missing};
+use super::failure::{CliError, Result, unless_missing};
 use super::host::failure_at;
 use crate::credentials::write_secret;
 use mooseng_core::env::async_trait;
@@ -56,14 +56,14 @@ pub(super) fn default_path() -> PathBuf {
 }
 
 /// Returns at least one key.
-pub(super) fn load(path: &Path) -> Result<Vec<MasterKey>, CliError> {
+pub(super) fn load(path: &Path) -> Result<Vec<MasterKey>> {
     let unusable = |why: &str| refusal(path, &format!("{why}; copy the cluster's master key here"));
     let keys = parse(&fs::read(path).map_err(|error| unusable(&error.to_string()))?);
     if keys.is_empty() { Err(unusable("has no line of 64 hexadecimal digits")) } else { Ok(keys) }
 }
 
 /// Puts the keys that the file lacks at its start.
-pub(super) fn add<'a>(path: &Path, keys: impl IntoIterator<Item = &'a MasterKey>) -> Result<(), CliError> {
+pub(super) fn add<'a>(path: &Path, keys: impl IntoIterator<Item = &'a MasterKey>) -> Result<()> {
     let old = unless_missing(fs::read(path)).map_err(failure_at(path))?.unwrap_or_default();
     let mut known = parse(&old);
     let mut new = String::new();
@@ -77,7 +77,7 @@ pub(super) fn add<'a>(path: &Path, keys: impl IntoIterator<Item = &'a MasterKey>
 }
 
 /// Opens the CA in the state of a backup.
-pub(super) fn open_backup(path: &Path, state: &State) -> Result<CertificateAuthority, CliError> {
+pub(super) fn open_backup(path: &Path, state: &State) -> Result<CertificateAuthority> {
     let why =
         "does not open the backup's CA, so it cannot restore it; use a copy from after the backup was taken";
     Ok(state.hosts.open_authority(&X509, &load(path)?).map_err(|_| refusal(path, why))?.0)

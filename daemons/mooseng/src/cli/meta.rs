@@ -10,7 +10,7 @@ mod regions;
 mod replaced;
 
 use super::credential::{self, CREDENTIAL, HOST_CREDENTIAL};
-use super::failure::CliError;
+use super::failure::Result;
 use super::host::failure_at;
 use super::members_file::{self, MEMBERS_FILE};
 use super::process::{exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit};
@@ -127,7 +127,7 @@ pub(super) fn command() -> Command {
         .after_help(reload::HELP)
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn run(matches: &ArgMatches) -> Result<()> {
     let settings = settings(&SECTION, matches)?;
     let data: PathBuf = settings.get("data")?;
     let mut config = server_config(&settings)?;
@@ -188,7 +188,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 }
 
 /// Also checks the keys that the server itself does not use.
-pub(super) fn server_config(settings: &RoleSettings) -> Result<MetaServerConfig, CliError> {
+pub(super) fn server_config(settings: &RoleSettings) -> Result<MetaServerConfig> {
     let mut config = MetaServerConfig::new(settings.get("server")?, settings.get("listen")?);
     config.advertise = settings.find("advertise")?;
     if let Some(advertise) = &config.advertise
@@ -246,7 +246,7 @@ pub(super) fn remote_directories(settings: &RoleSettings) -> Result<Option<u8>, 
     }
 }
 
-pub(super) fn journal_config(settings: &RoleSettings) -> Result<JournalConfig, CliError> {
+pub(super) fn journal_config(settings: &RoleSettings) -> Result<JournalConfig> {
     let mut config = JournalConfig::default();
     let ByteSize(bytes) = settings.get("journal-segment")?;
     let sector = u64::from(config.sector_bytes);

@@ -2,7 +2,7 @@
 
 use super::credential::{self, CREDENTIAL, METADATA};
 use super::data_directory::has_store;
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::members_file::{self, MEMBERS_FILE};
 use super::process::{
     create_data_dir, exit_with_parent, parent_argument, raise_open_files_limit, run_main, run_until_signal,
@@ -56,7 +56,7 @@ pub(super) fn command() -> Command {
     SECTION.flags(Command::new("metalogger").about(about).arg(parent_argument()))
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn run(matches: &ArgMatches) -> Result<()> {
     let settings = settings(&SECTION, matches)?;
     let data: PathBuf = settings.get("data")?;
     let mut config = config(&settings)?;
@@ -94,7 +94,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 }
 
 /// The address is still empty, because the listener has it.
-fn config(settings: &RoleSettings) -> Result<Config, CliError> {
+fn config(settings: &RoleSettings) -> Result<Config> {
     let ByteSize(bytes_max) = settings.get("events-size")?;
     if bytes_max < EVENT_BYTES_MIN {
         return Err(settings.invalid("events-size", "is too small", "at least 1MiB").into());
@@ -109,11 +109,7 @@ fn config(settings: &RoleSettings) -> Result<Config, CliError> {
 }
 
 /// Sets the address of `config`.
-async fn listen(
-    env: &RealEnv,
-    settings: &RoleSettings,
-    config: &mut Config,
-) -> Result<Box<dyn Listener>, CliError> {
+async fn listen(env: &RealEnv, settings: &RoleSettings, config: &mut Config) -> Result<Box<dyn Listener>> {
     let bind = async |address: Address| {
         let bound = env.net().listen(&address).await;
         bound.map_err(|error| CliError::Other(format!("listen: {address}: cannot listen: {error}")))

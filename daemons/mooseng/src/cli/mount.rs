@@ -17,7 +17,7 @@ pub(super) mod write_behind;
 
 use super::actions::flag;
 use super::credential::{self, CREDENTIAL, METADATA};
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::output::announce;
 use super::process::{
     exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit, run_main, stop_signal,
@@ -166,12 +166,12 @@ pub(super) fn command() -> Command {
     SECTION.flags(command).mut_arg("options", |options| options.short('o')).after_help(reload::HELP)
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn run(matches: &ArgMatches) -> Result<()> {
     serve(matches, None)
 }
 
 /// Finishes `redemption` once it has mounted.
-fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<(), CliError> {
+fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<()> {
     let detached = matches.get_flag("detached");
     if detached {
         background::close_inherited();
@@ -252,7 +252,7 @@ async fn connect_or_detach(
     role: Arc<MountRole>,
     detached: bool,
     log_file: Option<&LogFile>,
-) -> Result<Connected, CliError> {
+) -> Result<Connected> {
     let mut connecting = pin!(connect(env, request, role));
     if detached && request.keeps_trying {
         if let Ok(connected) = timeout(FOREGROUND_MAX, connecting.as_mut()).await {
@@ -287,7 +287,7 @@ struct Connected {
 }
 
 /// Opens a session and finds the directory to mount. Without `bg`, even a hard mount gives up after `timeo`.
-async fn connect(env: &RealEnv, request: &MountRequest, role: Arc<MountRole>) -> Result<Connected, CliError> {
+async fn connect(env: &RealEnv, request: &MountRequest, role: Arc<MountRole>) -> Result<Connected> {
     let MountRequest { members_file: path, directory, .. } = request;
     let limit = if request.keeps_trying { &BACKGROUND_MAX } else { &request.timeout };
     let mut config = request.config.clone();
@@ -351,7 +351,7 @@ fn announce_mount(
     place: &MountPoint,
     log_file: Option<&LogFile>,
     detached: bool,
-) -> Result<(), CliError> {
+) -> Result<()> {
     if detached {
         background::detach()?;
     }
@@ -379,7 +379,7 @@ fn log_sync_behaviour(env: &RealEnv, mounted: &Mounted, place: &MountPoint) {
 }
 
 /// Stores buffered data until `give_up` resolves, and ends the session.
-async fn finish(env: &RealEnv, mount: &Mount, give_up: impl Future<Output = ()>) -> Result<(), CliError> {
+async fn finish(env: &RealEnv, mount: &Mount, give_up: impl Future<Output = ()>) -> Result<()> {
     // Programs that were killed, or still have files open, leave dirty data behind.
     let lost = mount.flush_all(give_up).await;
     for inode in &lost {

@@ -3,7 +3,7 @@
 //! The marker lies in the store, because the same path may later lead to another disk. Only an empty directory gets one,
 //! and a server removes it before it serves.
 
-use super::failure::CliError;
+use super::failure::Result;
 use super::host::{check_empty, failure_at};
 use super::process::create_data_dir;
 use super::restore::old_cluster;
@@ -17,7 +17,7 @@ const MARKER: &str = "unfinished-store";
 const NAMES: [&str; 5] = ["identity", "journal", "next-journal", "next-journal.new", old_cluster::FILE];
 
 /// Creates and marks the directory. Fails if it has anything but an unfinished store.
-pub(super) fn begin(data: &Path) -> Result<(), CliError> {
+pub(super) fn begin(data: &Path) -> Result<()> {
     discard(data)?;
     check_empty(data)?;
     create_data_dir(data)?;
@@ -27,7 +27,7 @@ pub(super) fn begin(data: &Path) -> Result<(), CliError> {
 }
 
 /// Deletes an unfinished store, and nothing else.
-pub(super) fn discard(data: &Path) -> Result<(), CliError> {
+pub(super) fn discard(data: &Path) -> Result<()> {
     if data.join(MARKER).exists() {
         remove_store(data).map_err(failure_at(data))?;
         sync(data)?;
@@ -36,7 +36,7 @@ pub(super) fn discard(data: &Path) -> Result<(), CliError> {
 }
 
 /// From now on, no command deletes the store.
-pub(super) fn finish(data: &Path) -> Result<(), CliError> {
+pub(super) fn finish(data: &Path) -> Result<()> {
     let marker = data.join(MARKER);
     if !marker.exists() {
         return Ok(());
@@ -67,7 +67,7 @@ fn is_of_store(name: &str) -> bool {
 }
 
 /// Makes a file, or the names in a directory, durable.
-pub(super) fn sync(path: &Path) -> Result<(), CliError> {
+pub(super) fn sync(path: &Path) -> Result<()> {
     File::open(path).and_then(|file| file.sync_all()).map_err(failure_at(path))
 }
 

@@ -5,7 +5,7 @@ pub(super) mod mounted;
 pub(super) mod show;
 
 use super::client::{parse_subcommand, run_client, with_subcommands};
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::output::print_line;
 use clap::{ArgMatches, Args, Command, Subcommand};
 use mooseng_admin::action::to_json;
@@ -91,7 +91,7 @@ pub(super) fn command() -> Command {
     with_subcommands::<NsCommand>("ns", "Inspect and modify the namespace without a mount")
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn run(matches: &ArgMatches) -> Result<()> {
     let (settings, subcommand) = parse_subcommand(matches)?;
     with_namespace(settings, async |namespace| execute(namespace, subcommand).await)
 }
@@ -99,8 +99,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 /// Runs a subcommand in a new session.
 pub(super) fn with_namespace<T>(
     settings: ClientSettings,
-    subcommand: impl AsyncFnOnce(&Namespace) -> Result<T, CliError>,
-) -> Result<T, CliError> {
+    subcommand: impl AsyncFnOnce(&Namespace) -> Result<T>,
+) -> Result<T> {
     run_client(settings, async |admin| {
         let result = subcommand(&admin.namespace().await?).await;
         admin.close().await;
@@ -108,7 +108,7 @@ pub(super) fn with_namespace<T>(
     })
 }
 
-async fn execute(namespace: &Namespace, subcommand: NsCommand) -> Result<(), CliError> {
+async fn execute(namespace: &Namespace, subcommand: NsCommand) -> Result<()> {
     match subcommand {
         NsCommand::Ls { path, long, json } => return list(namespace, &path, long, json).await,
         NsCommand::Stat { path, json } => {
@@ -168,7 +168,7 @@ async fn execute(namespace: &Namespace, subcommand: NsCommand) -> Result<(), Cli
     Ok(())
 }
 
-async fn create(namespace: &Namespace, path: &NsPath, mode: u16, kind: FileKind) -> Result<(), CliError> {
+async fn create(namespace: &Namespace, path: &NsPath, mode: u16, kind: FileKind) -> Result<()> {
     let (parent, name) = namespace.find_parent(path).await?;
     let (uid, gid) = uid_and_gid();
     let op = match kind {
@@ -178,12 +178,7 @@ async fn create(namespace: &Namespace, path: &NsPath, mode: u16, kind: FileKind)
     Ok(namespace.change(path, op).await?)
 }
 
-async fn rename(
-    namespace: &Namespace,
-    source: &NsPath,
-    target: &NsPath,
-    mode: &MoveMode,
-) -> Result<(), CliError> {
+async fn rename(namespace: &Namespace, source: &NsPath, target: &NsPath, mode: &MoveMode) -> Result<()> {
     let (source_parent, source_name) = namespace.find_parent(source).await?;
     let (target_parent, target_name) = namespace.find_parent(target).await?;
     let mode = match mode {
@@ -195,7 +190,7 @@ async fn rename(
     Ok(namespace.change(source, op).await?)
 }
 
-async fn list(namespace: &Namespace, path: &NsPath, long: bool, json: bool) -> Result<(), CliError> {
+async fn list(namespace: &Namespace, path: &NsPath, long: bool, json: bool) -> Result<()> {
     let directory = namespace.find(path).await?.inode;
     let classes = if json { namespace.classes().await? } else { Classes::default() };
     let mut cookie = 0;

@@ -4,7 +4,7 @@
 pub(super) use mooseng_admin::words::*;
 pub(super) use mooseng_core::namespace::path_text;
 
-use super::failure::CliError;
+use super::failure::Result;
 use mooseng_admin::action::{Done, to_json};
 use mooseng_admin::context::{Surface, write_output};
 use serde::Serialize;
@@ -22,7 +22,7 @@ pub(super) fn surface() -> Surface {
     SURFACE.get().copied().unwrap_or(Surface::Text)
 }
 
-pub(super) fn print_line(line: impl Display) -> Result<(), CliError> {
+pub(super) fn print_line(line: impl Display) -> Result<()> {
     let mut line = line.to_string();
     if surface() == Surface::Json {
         line = to_json(&Done { message: line }).to_string();
@@ -31,15 +31,15 @@ pub(super) fn print_line(line: impl Display) -> Result<(), CliError> {
 }
 
 /// Prints an object on one line.
-pub(super) fn print_object(value: &impl Serialize) -> Result<(), CliError> {
+pub(super) fn print_object(value: &impl Serialize) -> Result<()> {
     print_bytes(format!("{}\n", to_json(value)).as_bytes())
 }
 
-pub(super) fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
+pub(super) fn print_bytes(bytes: &[u8]) -> Result<()> {
     Ok(write_output(bytes)?)
 }
 
-pub(super) fn print_json(value: &impl Serialize) -> Result<(), CliError> {
+pub(super) fn print_json(value: &impl Serialize) -> Result<()> {
     print_bytes(format!("{:#}\n", to_json(value)).as_bytes())
 }
 

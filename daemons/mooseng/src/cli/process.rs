@@ -2,7 +2,7 @@
 
 pub(super) use mooseng_fs::process::{host_name, raise_open_files_limit};
 
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use crate::settings::RoleSettings;
 use clap::{Arg, ArgMatches, value_parser};
 use futures::future::{Either, select};
@@ -24,14 +24,14 @@ use tokio::runtime::{Builder, Runtime};
 
 /// Builds a runtime on half of the CPUs, leaving the rest for disk I/O and the kernel. Requests are cheap, so
 /// moving one between threads costs more than queueing it.
-pub(super) fn runtime() -> Result<Runtime, CliError> {
+pub(super) fn runtime() -> Result<Runtime> {
     let processors = available_parallelism().map_or(1, NonZero::get);
     let runtime = Builder::new_multi_thread().worker_threads(processors.div_ceil(2)).enable_all().build();
     runtime.map_err(|error| CliError::Other(format!("cannot start the runtime: {error}")))
 }
 
 /// Runs the main task of a process. Does not wait for other tasks, which may hang in a system call.
-pub(super) fn run_main<T>(main: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
+pub(super) fn run_main<T>(main: impl Future<Output = Result<T>>) -> Result<T> {
     let runtime = runtime()?;
     let result = runtime.block_on(main);
     runtime.shutdown_background();
@@ -39,15 +39,13 @@ pub(super) fn run_main<T>(main: impl Future<Output = Result<T, CliError>>) -> Re
 }
 
 /// Resolves on SIGINT or SIGTERM.
-pub(super) fn stop_signal() -> Result<impl Future<Output = ()>, CliError> {
+pub(super) fn stop_signal() -> Result<impl Future<Output = ()>> {
     mooseng_fs::process::stop_signal().map_err(|error| CliError::Other(error.to_string()))
 }
 
 /// Runs a server until it exits or a stop signal arrives. Acknowledged writes are already durable, so there
 /// is nothing to flush.
-pub(super) async fn run_until_signal<X: Display>(
-    work: impl Future<Output = Result<(), X>>,
-) -> Result<(), CliError> {
+pub(super) async fn run_until_signal<X: Display>(work: impl Future<Output = Result<(), X>>) -> Result<()> {
     match select(pin!(work), pin!(stop_signal()?)).await {
         Either::Left((result, _)) => result.map_err(|error| CliError::Other(error.to_string())),
         Either::Right(((), _)) => Ok(()),
@@ -60,7 +58,7 @@ pub(super) fn parent_argument() -> Arg {
 }
 
 /// If `--parent` is given, has the kernel send `signal` to this process when the parent exits.
-pub(super) fn exit_with_parent(matches: &ArgMatches, signal: Signal) -> Result<(), CliError> {
+pub(super) fn exit_with_parent(matches: &ArgMatches, signal: Signal) -> Result<()> {
     let Some(parent) = matches.get_one::<i32>("parent") else { return Ok(()) };
     let failed = |problem: String| CliError::Other(format!("--parent: {problem}"));
     set_parent_process_death_signal(Some(signal)).map_err(|error| failed(error.to_string()))?;
@@ -82,12 +80,12 @@ pub(super) fn open_log(path: &Path) -> io::Result<File> {
 }
 
 /// Creates a server's data directory if it is missing.
-pub(super) fn create_data_dir(path: &Path) -> Result<(), CliError> {
+pub(super) fn create_data_dir(path: &Path) -> Result<()> {
     create_dir(path, 0o700)
 }
 
 /// A server's user can pass through the ancestors that this creates, whatever the umask is.
-pub(super) fn create_dir(path: &Path, mode: u32) -> Result<(), CliError> {
+pub(super) fn create_dir(path: &Path, mode: u32) -> Result<()> {
     let missing = path.ancestors().skip(1).take_while(|above| above.file_name().is_some() && !above.exists());
     let missing = Vec::from_iter(missing);
     let above = path.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| {
@@ -105,10 +103,7 @@ pub(super) fn create_dir(path: &Path, mode: u32) -> Result<(), CliError> {
 }
 
 /// Listens at the address of this key, if it is set.
-pub(super) async fn listen(
-    settings: &RoleSettings,
-    key: &'static str,
-) -> Result<Option<TcpListener>, CliError> {
+pub(super) async fn listen(settings: &RoleSettings, key: &'static str) -> Result<Option<TcpListener>> {
     let Some(address) = settings.find::<Address>(key)? else { return Ok(None) };
     let listener = http::listen(&address).await;
     listener.map(Some).map_err(|error| {

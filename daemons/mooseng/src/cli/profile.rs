@@ -3,7 +3,7 @@
 pub(super) mod socket;
 
 use super::actions::json_flag;
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::output::{escaped, human_size, print_line, table};
 use super::process::{run_main, stop_signal};
 use crate::settings::FromText;
@@ -42,7 +42,7 @@ pub(super) fn command() -> Command {
         .arg(json_flag())
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn run(matches: &ArgMatches) -> Result<()> {
     let point: &PathBuf = matches.get_one("point").expect("a required argument");
     let length: Duration = *matches.get_one("for").expect("it has a default");
     let failed = |why: String| CliError::Other(escaped(&format!("{}: {why}", point.display())));

@@ -1,6 +1,6 @@
 //! Reads tokens, and exchanges a client's token for a credential file.
 
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::output::escaped;
 use crate::credentials::{self, CredentialError, write_secret};
 use mooseng_core::identity::Role;
@@ -23,7 +23,7 @@ fn variable(argument: &str) -> Option<&str> {
 }
 
 /// Returns the text of a token of any kind. Any argument that names no place is the token itself.
-pub(super) fn read_token(argument: &str) -> Result<String, CliError> {
+pub(super) fn read_token(argument: &str) -> Result<String> {
     let first_line = |source: &mut dyn BufRead| {
         let mut line = String::new();
         source.take(TOKEN_BYTES_MAX).read_line(&mut line).map(|_| line)
@@ -47,7 +47,7 @@ pub(super) fn read_token(argument: &str) -> Result<String, CliError> {
     })
 }
 
-pub(super) fn parse_token(argument: &str) -> Result<Token, CliError> {
+pub(super) fn parse_token(argument: &str) -> Result<Token> {
     read_token(argument)?.parse().map_err(|error| CliError::Usage(format!("{error}")))
 }
 
@@ -79,9 +79,9 @@ pub(super) async fn redeem(
     env: &RealEnv,
     (token, role): (&Token, Option<Role>),
     directory: &Path,
-    target: impl FnOnce(&Enrolment) -> Result<PathBuf, CliError>,
+    target: impl FnOnce(&Enrolment) -> Result<PathBuf>,
     timeout: Duration,
-) -> Result<(Enrolment, PathBuf, Redemption), CliError> {
+) -> Result<(Enrolment, PathBuf, Redemption)> {
     let pending = directory.join(format!("redeeming-{}", to_hex(&token.secret.hash()[..8])));
     let enrolment = match hosts::redeem(env, token, nonce(env, &pending)?, role, timeout).await {
         Err(refused @ LeaderError::Refused(_)) => {

@@ -2,7 +2,7 @@
 //! ignores SIGUSR2.
 
 use super::SECTIONS;
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::output::escaped;
 use crate::settings::{RoleSettings, SettingKey, SettingsError, key};
 use mooseng_machine::{LogFormat, LogLevel, RealEnv};
@@ -26,18 +26,18 @@ pub(super) const HELP: &str = "SIGHUP reloads the settings file. Only log-level 
                                After SIGUSR2, a server restarts as soon as the leader permits it; a mount ignores it.";
 
 /// Rejects the settings that a role would reject at startup.
-type Check = fn(&RoleSettings) -> Result<(), CliError>;
+type Check = fn(&RoleSettings) -> Result<()>;
 
 pub(super) fn log_level(settings: &RoleSettings) -> Result<LogLevel, SettingsError> {
     settings.get(LOG_LEVEL.name)
 }
 
-pub(super) fn listen(kind: SignalKind) -> Result<Signal, CliError> {
+pub(super) fn listen(kind: SignalKind) -> Result<Signal> {
     signal(kind).map_err(|error| CliError::Other(format!("signal handler: {error}")))
 }
 
 /// From now on, SIGUSR1 does not end the process. Must be called on a tokio runtime.
-pub(super) fn ignore_user_signal() -> Result<(), CliError> {
+pub(super) fn ignore_user_signal() -> Result<()> {
     // The handler stays installed without its receiver.
     listen(SignalKind::user_defined1()).map(drop)
 }
@@ -52,7 +52,7 @@ pub(super) struct Reloader {
 
 impl Reloader {
     /// From now on, none of these signals ends the process. Must be called on a tokio runtime.
-    pub(super) fn new(settings: &RoleSettings, check: Check) -> Result<Self, CliError> {
+    pub(super) fn new(settings: &RoleSettings, check: Check) -> Result<Self> {
         settings.get::<LogFormat>(LOG_FORMAT.name)?.set();
         ignore_user_signal()?;
         drop(listen(SignalKind::user_defined2())?);
@@ -69,7 +69,7 @@ impl Reloader {
     pub(super) fn start_with(
         self,
         env: &RealEnv,
-        reopen_log: impl Fn() -> Result<(), CliError> + Send + Sync + 'static,
+        reopen_log: impl Fn() -> Result<()> + Send + Sync + 'static,
     ) {
         let (Self { mut hangups, settings, level, check }, env) = (self, env.clone());
         env.set_log_level(level);
@@ -93,7 +93,7 @@ impl Reloader {
 }
 
 /// Applies the file if all of it is valid, and returns the line to log.
-fn reload(env: &RealEnv, at_startup: &RoleSettings, check: Check) -> Result<String, CliError> {
+fn reload(env: &RealEnv, at_startup: &RoleSettings, check: Check) -> Result<String> {
     let path = at_startup.file().ok_or(CliError::Other("this process has no settings file".to_owned()))?;
     let settings = at_startup.clone().with_file(Some(path), &SECTIONS)?;
     check(&settings)?;

@@ -8,7 +8,7 @@ mod source;
 pub(super) use source::diagnostics;
 
 use super::client::{parse_subcommand, run_client, run_without_credential};
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::output::{count, escaped, print_line};
 use clap::{ArgMatches, Args};
 use flate2::Compression;
@@ -43,7 +43,7 @@ struct Report {
     missing: Vec<String>,
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn run(matches: &ArgMatches) -> Result<()> {
     let (settings, options) = parse_subcommand::<ReportOptions>(matches)?;
     let now = BootClock.wall();
     let digits = String::from_iter(utc(now).chars().filter(char::is_ascii_digit).take(14));

@@ -1,7 +1,7 @@
 //! SIGUSR2 makes a server ask the leader for permission to restart. The server keeps serving until it has that, and
 //! then executes the installed binary in place, with the same process ID and arguments.
 
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::process::runtime;
 use super::version::installed_levels;
 use futures::future::{Either, select};
@@ -19,10 +19,7 @@ use tokio::task::spawn_blocking;
 const CLOSING_MAX: Duration = Duration::from_millis(100);
 
 /// Runs the main task of a server. Does not return if a restart succeeds.
-pub(super) fn run_server(
-    restart: Restart,
-    main: impl Future<Output = Result<(), CliError>>,
-) -> Result<(), CliError> {
+pub(super) fn run_server(restart: Restart, main: impl Future<Output = Result<()>>) -> Result<()> {
     let (runtime, program) = (runtime()?, program()?);
     let is_permitted = runtime.block_on(async {
         let signals = super::reload::listen(SignalKind::user_defined2())?;
@@ -43,7 +40,7 @@ pub(super) fn run_server(
 }
 
 /// The path under which this program was started. Links are not resolved, because an upgrade may redirect them.
-fn program() -> Result<PathBuf, CliError> {
+fn program() -> Result<PathBuf> {
     let called = std::env::args_os().next().filter(|name| name.as_encoded_bytes().contains(&b'/'));
     let path = called.map_or_else(std::env::current_exe, std::path::absolute);
     path.map_err(|error| CliError::Other(format!("cannot find the path of this program: {error}")))

@@ -8,7 +8,7 @@ pub(super) mod plan;
 
 use super::actions::flag;
 use super::data_directory::has_store;
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::process::{create_data_dir, run_main};
 use super::{credential, meta, new_store, settings};
 use clap::{ArgMatches, Command};
@@ -34,7 +34,7 @@ pub(super) fn command() -> Command {
     meta::SECTION.flags(archived::with_options(plan::with_options(command)))
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn run(matches: &ArgMatches) -> Result<()> {
     let settings = settings(&meta::SECTION, matches)?;
     let data: PathBuf = settings.get("data")?;
     let config = meta::server_config(&settings)?;

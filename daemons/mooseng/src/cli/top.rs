@@ -1,7 +1,7 @@
 //! `mooseng cluster top`: the busiest clients and servers, live.
 
 use super::console::Consoles;
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::output::{escaped, human_size, or_dash, print_json, print_line, table};
 use super::process::run_until_signal;
 use clap::Args;
@@ -37,7 +37,7 @@ pub(super) struct TopOptions {
     json: bool,
 }
 
-pub(super) async fn run(admin: &Admin, options: TopOptions) -> Result<(), CliError> {
+pub(super) async fn run(admin: &Admin, options: TopOptions) -> Result<()> {
     let mut consoles = Consoles::find(admin).await?;
     let top: Top = consoles.ask(Question::Top).await?;
     if options.json {

@@ -1,7 +1,7 @@
 //! `mooseng debug trace`: the slowest calls, and what they waited for.
 
 use super::console::{Consoles, time_ago};
-use super::failure::CliError;
+use super::failure::Result;
 use super::output::{long_duration, or_dash, path_text, print_line, table};
 use clap::{Args, value_parser};
 use mooseng_admin::action::to_json;
@@ -46,7 +46,7 @@ async fn paths(admin: &Admin, traces: &[Trace]) -> BTreeMap<String, String> {
     paths.filter_map(|(inode, paths)| Some((inode.to_string(), path_text(paths.first()?)))).collect()
 }
 
-pub(super) async fn run(admin: &Admin, options: TraceOptions) -> Result<(), CliError> {
+pub(super) async fn run(admin: &Admin, options: TraceOptions) -> Result<()> {
     let TraceOptions { since, operation, source, limit, json } = options;
     let start = Some(time_ago(&admin.env, since));
     let filter = TraceFilter { since: start, until: None, source, operation, limit: Some(limit) };

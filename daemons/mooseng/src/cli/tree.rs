@@ -1,6 +1,6 @@
 //! The tree of commands. Its words and flags are frozen, except below `debug` and `bench`.
 
-use super::failure::CliError;
+use super::failure::Result;
 use super::host::{add_disk, bucket, join, supervised};
 use super::{
     actions, audit, backup, bench, ca, cache, capacity, chunk, client, cluster, console, copy, credential,
@@ -12,7 +12,7 @@ use mooseng_admin::actions::ACTIONS;
 use std::collections::BTreeSet;
 
 /// The words of a command, its arguments, and what it does. It may have verbs of its own.
-pub(super) type Entry = (&'static str, fn() -> Command, fn(&ArgMatches) -> Result<(), CliError>);
+pub(super) type Entry = (&'static str, fn() -> Command, fn(&ArgMatches) -> Result<()>);
 
 const HEADINGS: [(&str, &[&str]); 5] = [
     ("Start", &["up", "mount", "status"]),
@@ -201,7 +201,7 @@ fn overview(program: &Command) -> String {
 }
 
 /// Runs the entry that has most of the command line's words.
-pub(super) fn run(mut matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn run(mut matches: &ArgMatches) -> Result<()> {
     let mut words = Vec::new();
     let mut chosen = None;
     while let Some((word, inner)) = matches.subcommand() {

@@ -23,7 +23,7 @@ pub(super) use beacon::find_servers;
 pub(super) use credentials::{connect_to_own, find_credential};
 pub(super) use regions::{ask_wan, find_region};
 
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::meta::{
     LOST_AFTER, METADATA_BUDGET, REMOTE_DIRECTORIES, lost_after, metadata_budget, remote_directories,
 };
@@ -107,7 +107,7 @@ pub(super) fn command() -> Command {
     SECTION.flags(Command::new("up").about("Run a whole cluster on this computer, until Ctrl-C"))
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn run(matches: &ArgMatches) -> Result<()> {
     let settings = settings(&SECTION, matches)?;
     if let Some(count) = regions::count(&settings)? {
         return regions::run(&settings, count);
@@ -214,7 +214,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn read(settings: &RoleSettings) -> Result<Self, CliError> {
+    fn read(settings: &RoleSettings) -> Result<Self> {
         let servers: u64 = settings.get("servers")?;
         if ![1, 3, 5].contains(&servers) {
             return Err(settings.invalid("servers", "is not supported", "1, 3 or 5").into());
@@ -269,7 +269,7 @@ impl Cluster {
     }
 
     /// Lists all ports and checks that none is assigned twice.
-    fn read_ports(settings: &RoleSettings, servers: u64, chunks: u64) -> Result<Vec<Port>, CliError> {
+    fn read_ports(settings: &RoleSettings, servers: u64, chunks: u64) -> Result<Vec<Port>> {
         let mut ports = Vec::new();
         for (key, count, owner, first) in [
             ("port", servers, "metadata server", 1),
@@ -288,7 +288,7 @@ impl Cluster {
     }
 
     /// Prepares the default mount point. Without FUSE, the cluster runs unmounted.
-    fn default_mount(data: &Path) -> Result<Option<MountPoint>, CliError> {
+    fn default_mount(data: &Path) -> Result<Option<MountPoint>> {
         if !user::may_mount() {
             announce("not mounted: fusermount3 is missing; install the package fuse3, or run as root");
             return Ok(None);
@@ -306,7 +306,7 @@ impl Cluster {
             .ok())
     }
 
-    fn read_chunks(settings: &RoleSettings) -> Result<Vec<Peer>, CliError> {
+    fn read_chunks(settings: &RoleSettings) -> Result<Vec<Peer>> {
         let count: u64 = settings.get("chunks")?;
         if count > CHUNKS_MAX {
             return Err(settings.invalid("chunks", "is too many for one computer", "0 to 64").into());
@@ -324,7 +324,7 @@ impl Cluster {
     }
 
     /// Formats the servers unless already done, and returns the cluster ID.
-    async fn format_once(&self) -> Result<Option<ClusterId>, CliError> {
+    async fn format_once(&self) -> Result<Option<ClusterId>> {
         if let Some(addresses) = formed::read(&self.data)? {
             self.check_addresses(addresses.trim())?;
             groups::recorded(&self.data, self.groups)?;
@@ -344,7 +344,7 @@ impl Cluster {
 
     /// Reads the cluster ID from any server's disk. Fails if all of them are refused, as those of another version are.
     /// Otherwise each server reports its own disk errors when it starts.
-    async fn read_id(&self) -> Result<Option<ClusterId>, CliError> {
+    async fn read_id(&self) -> Result<Option<ClusterId>> {
         let mut refusals = Vec::new();
         for Peer { server, .. } in &self.voters {
             let directory = self.directory(*server);
@@ -363,7 +363,7 @@ impl Cluster {
         }
     }
 
-    fn provide_credentials(&self, gateways: Vec<Principal>) -> Result<(), CliError> {
+    fn provide_credentials(&self, gateways: Vec<Principal>) -> Result<()> {
         let metadata = self.voters.iter().map(|peer| Principal::meta(peer.server));
         let servers = metadata.chain(self.chunks.iter().map(|peer| Principal::chunk(peer.server)));
         let principals = servers.chain(gateways).chain(self.has_metalogger.then(metalogger::principal));
@@ -386,7 +386,7 @@ impl Cluster {
     }
 
     /// Checks that the addresses are unchanged, because members find each other by address.
-    fn check_addresses(&self, formed: &str) -> Result<(), CliError> {
+    fn check_addresses(&self, formed: &str) -> Result<()> {
         if formed == self.addresses() {
             return Ok(());
         }
@@ -409,7 +409,7 @@ impl Cluster {
         self.id.map_or(String::new(), |id| id.0.to_string())
     }
 
-    fn process_specs(&self) -> Result<Vec<ProcessSpec>, CliError> {
+    fn process_specs(&self) -> Result<Vec<ProcessSpec>> {
         let program =
             std::env::current_exe().map_err(|error| CliError::Other(format!("executable path: {error}")))?;
         let metadata = self.voters.iter().map(|peer| {

@@ -2,7 +2,7 @@
 
 use super::actions::json_flag;
 use super::client::{parse_subcommand, with_subcommands};
-use super::failure::CliError;
+use super::failure::Result;
 use super::output::{human_size, or_dash, print_line, table};
 use super::up;
 use clap::{ArgMatches, Command, Subcommand};
@@ -73,7 +73,7 @@ pub(super) fn command() -> Command {
     with_subcommands::<WanCommand>("wan", "Disturb the links and regions of `mooseng up --regions`").arg(json)
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn run(matches: &ArgMatches) -> Result<()> {
     let (settings, subcommand) = parse_subcommand::<WanCommand>(matches)?;
     let state = up::ask_wan(&settings.servers, &subcommand)?;
     let rows = state.links.iter().map(|link| {

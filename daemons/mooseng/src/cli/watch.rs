@@ -2,7 +2,7 @@
 
 use super::actions::flag;
 use super::client::{self, run_client};
-use super::failure::CliError;
+use super::failure::{CliError, Result};
 use super::output::print_bytes;
 use super::process::stop_signal;
 use super::{credential, renewal, settings};
@@ -54,7 +54,7 @@ pub(super) fn command() -> Command {
     SECTION.flags(command).args(of_clients)
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn run(matches: &ArgMatches) -> Result<()> {
     let own = settings(&SECTION, matches)?;
     let options = read_options(&own, matches)?;
     let exec = own.find::<String>("exec")?;
@@ -95,7 +95,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 }
 
 /// The filter's path is empty if none is given.
-fn read_options(own: &RoleSettings, matches: &ArgMatches) -> Result<WatchOptions, CliError> {
+fn read_options(own: &RoleSettings, matches: &ArgMatches) -> Result<WatchOptions> {
     let usage = |key: &str, text: &str, why: String| CliError::Usage(format!("{key}: {text:?} {why}"));
     let path = match (matches.get_one::<NsPath>("top"), own.text("path")) {
         (Some(path), _) => path.to_bytes(),
@@ -126,7 +126,7 @@ fn read_options(own: &RoleSettings, matches: &ArgMatches) -> Result<WatchOptions
 
 struct Printer {
     is_json: bool,
-    result: Result<(), CliError>,
+    result: Result<()>,
 }
 
 #[async_trait]

@@ -1,7 +1,7 @@
 //! `mooseng security audit access`: who has access now. It needs no metalogger.
 
 use super::rows::Format;
-use crate::cli::failure::CliError;
+use crate::cli::failure::Result;
 use crate::cli::output::path_text;
 use mooseng_admin::actions::{credential, export, session};
 use mooseng_admin::context::Surface;
@@ -21,7 +21,7 @@ struct Holder {
     peers: BTreeSet<String>,
 }
 
-pub(super) async fn run(leader: &mut Leader, format: Format) -> Result<(), CliError> {
+pub(super) async fn run(leader: &mut Leader, format: Format) -> Result<()> {
     let identities = credential::all(leader).await?;
     let mut holders = BTreeMap::<String, Holder>::new();
     for one in identities.credentials {

@@ -2,7 +2,7 @@
 
 use super::rows::Format;
 use super::search::{Period, each_event};
-use crate::cli::failure::CliError;
+use crate::cli::failure::Result;
 use mooseng_admin::context::Admin;
 use mooseng_admin::path::NsPath;
 use mooseng_core::calendar::utc;
@@ -24,12 +24,7 @@ struct Tally {
     last: WallTime,
 }
 
-pub(super) async fn run(
-    admin: &Admin,
-    path: &NsPath,
-    period: Period,
-    format: Format,
-) -> Result<(), CliError> {
+pub(super) async fn run(admin: &Admin, path: &NsPath, period: Period, format: Format) -> Result<()> {
     let operations = EventOp::FEED.into_iter().chain([EventOp::Refused]).map(|op| op.to_string());
     let request = SearchAuditRequest {
         path: path.to_bytes().into(),

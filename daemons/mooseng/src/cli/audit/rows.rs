@@ -1,6 +1,6 @@
 //! Prints rows as a table, as JSON lines or as CSV. No name can forge a row or run as a formula.
 
-use crate::cli::failure::CliError;
+use crate::cli::failure::Result;
 use crate::cli::output::{print_bytes, print_line, table};
 use clap::Args;
 use serde_json::{Map, Value};
@@ -19,11 +19,7 @@ pub(in crate::cli) struct Format {
 }
 
 impl Format {
-    pub(super) fn print<const N: usize>(
-        self,
-        columns: [&str; N],
-        rows: Vec<[Value; N]>,
-    ) -> Result<(), CliError> {
+    pub(super) fn print<const N: usize>(self, columns: [&str; N], rows: Vec<[Value; N]>) -> Result<()> {
         if self.json {
             let object = |row: [Value; N]| Map::from_iter(columns.map(str::to_owned).into_iter().zip(row));
             return rows.into_iter().try_for_each(|row| print_line(Value::Object(object(row))));
@@ -63,7 +59,7 @@ pub(super) fn visible(bytes: &[u8]) -> String {
 }
 
 /// The cells must be [`visible`].
-pub(super) fn print_csv(cells: &[String]) -> Result<(), CliError> {
+pub(super) fn print_csv(cells: &[String]) -> Result<()> {
     let cells = Vec::from_iter(cells.iter().map(|text| csv_cell(text)));
     print_bytes(format!("{}\r\n", cells.join(",")).as_bytes())
 }

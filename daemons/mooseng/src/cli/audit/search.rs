@@ -2,7 +2,7 @@
 
 use super::metaloggers;
 use super::rows::{Format, print_csv, visible};
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::output::{human_duration, print_line};
 use clap::Args;
 use mooseng_admin::context::Admin;
@@ -100,8 +100,8 @@ pub(super) async fn each_event(
     admin: &Admin,
     mut request: SearchAuditRequest,
     period: Period,
-    mut visit: impl FnMut(Event) -> Result<(), CliError>,
-) -> Result<(), CliError> {
+    mut visit: impl FnMut(Event) -> Result<()>,
+) -> Result<()> {
     request.since = period.since.map_or(0, |since| since.at(&admin.env).0);
     request.until = period.until.map_or(0, |until| until.at(&admin.env).0);
     if request.until != 0 && request.until <= request.since {
@@ -144,12 +144,7 @@ pub(super) async fn each_event(
     }
 }
 
-pub(super) async fn run(
-    admin: &Admin,
-    conditions: Conditions,
-    period: Period,
-    format: Format,
-) -> Result<(), CliError> {
+pub(super) async fn run(admin: &Admin, conditions: Conditions, period: Period, format: Format) -> Result<()> {
     let request = SearchAuditRequest {
         path: conditions.path.map(|path| path.to_bytes().into()).unwrap_or_default(),
         uid: conditions.uid,

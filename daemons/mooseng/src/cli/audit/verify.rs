@@ -1,7 +1,7 @@
 //! `mooseng security audit verify`: checks the event files of each metalogger against the hashes in the root group.
 
 use super::{Metalogger, metaloggers};
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::output::{count, print_line};
 use mooseng_admin::call;
 use mooseng_admin::context::Admin;
@@ -11,11 +11,7 @@ use mooseng_core::time::WallTime;
 use mooseng_meta_logger::audit::{Verdict, verify};
 use mooseng_net::proto::audit::{AuditChainsClient, ListChainRequest};
 
-pub(super) async fn run(
-    admin: &Admin,
-    since: Option<WallTime>,
-    wanted: Option<&str>,
-) -> Result<(), CliError> {
+pub(super) async fn run(admin: &Admin, since: Option<WallTime>, wanted: Option<&str>) -> Result<()> {
     let marks = call!(admin.leader(), AuditChainsClient::list_chain, ListChainRequest::default())?.marks;
     let check = async |metalogger: &Metalogger| {
         let principal = format!("metalogger/{}", metalogger.name);

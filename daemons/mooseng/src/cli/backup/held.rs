@@ -2,7 +2,7 @@
 
 use super::{leader_client, read_info};
 use crate::cli::client::{parse_subcommand, run_client};
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::output::{print_line, surface};
 use clap::{ArgMatches, Args};
 use mooseng_admin::consent::Consent;
@@ -24,7 +24,7 @@ pub(in crate::cli) struct ReleaseOptions {
     consent: Consent,
 }
 
-pub(in crate::cli) fn release(matches: &ArgMatches) -> Result<(), CliError> {
+pub(in crate::cli) fn release(matches: &ArgMatches) -> Result<()> {
     let (settings, ReleaseOptions { backup, consent }) = parse_subcommand(matches)?;
     let number: Option<NonZeroU64> = backup.as_ref().and_then(|path| path.to_str()?.parse().ok());
     let info = if number.is_some() { None } else { backup.as_deref().map(read_info).transpose()? };

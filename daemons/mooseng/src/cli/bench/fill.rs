@@ -3,7 +3,7 @@
 
 use crate::cli::client;
 use crate::cli::client::run_client;
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::output::print_line;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use futures::future::try_join_all;
@@ -25,7 +25,7 @@ pub(super) fn command() -> Command {
     crate::cli::client::flags(Command::new(NAME).hide(true).args([prefix, files, flat]))
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(super) fn run(matches: &ArgMatches) -> Result<()> {
     let prefix: &String = matches.get_one("prefix").expect("clap requires it");
     let each = matches.get_one::<u32>("files").expect("clap requires it").div_ceil(STREAMS);
     let is_flat = matches.get_flag("flat");
@@ -50,7 +50,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     })
 }
 
-async fn make_directory(session: &Session, text: String) -> Result<InodeId, CliError> {
+async fn make_directory(session: &Session, text: String) -> Result<InodeId> {
     create(session, text, |name| Op::Mkdir {
         parent: InodeId::ROOT,
         name,
@@ -62,7 +62,7 @@ async fn make_directory(session: &Session, text: String) -> Result<InodeId, CliE
     .await
 }
 
-async fn fill(session: &Session, parent: InodeId, numbers: Range<u64>) -> Result<(), CliError> {
+async fn fill(session: &Session, parent: InodeId, numbers: Range<u64>) -> Result<()> {
     let op = |name| Op::Create { parent, name, mode: 0o644, umasked: 0, uid: 0, gid: 0 };
     for number in numbers {
         create(session, format!("file-{number:06}"), op).await?;
@@ -70,7 +70,7 @@ async fn fill(session: &Session, parent: InodeId, numbers: Range<u64>) -> Result
     Ok(())
 }
 
-async fn create(session: &Session, path: String, op: impl Fn(Name) -> Op) -> Result<InodeId, CliError> {
+async fn create(session: &Session, path: String, op: impl Fn(Name) -> Op) -> Result<InodeId> {
     let name =
         Name::new(path.clone()).map_err(|_| CliError::Usage("prefix: specify a file name".to_owned()))?;
     match session.mutate(&op(name)).await?.outcome {

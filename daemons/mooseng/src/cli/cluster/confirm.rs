@@ -2,7 +2,7 @@
 
 use crate::cli::backup::leader_client;
 use crate::cli::client::{parse_subcommand, run_client};
-use crate::cli::failure::CliError;
+use crate::cli::failure::Result;
 use crate::cli::output::print_line;
 use clap::{ArgMatches, Args};
 use mooseng_admin::consent::Consent;
@@ -26,7 +26,7 @@ pub(in crate::cli) struct ConfirmOptions {
     json: bool,
 }
 
-pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<()> {
     let (settings, options) = parse_subcommand::<ConfirmOptions>(matches)?;
     run_client(settings, async |admin| {
         let surface = if options.json { Surface::Json } else { Surface::Text };

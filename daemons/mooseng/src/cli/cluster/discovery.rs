@@ -1,7 +1,7 @@
 //! Discovers the cluster ID of the configured metadata servers. With it, a client rejects servers of another
 //! cluster that later listen at the same addresses.
 
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::members_file;
 use futures::future::{FutureExt, select_ok};
 use mooseng_client::ClientError;
@@ -20,7 +20,7 @@ async fn discover(
     servers: &[Address],
     expected: Option<ClusterId>,
     timeout: Duration,
-) -> Result<ClusterId, CliError> {
+) -> Result<ClusterId> {
     let (address, found) = ask(env, servers, ChannelConfig::default(), timeout).await?;
     match expected {
         Some(expected) if expected != found => Err(CliError::Other(format!(
@@ -35,7 +35,7 @@ async fn ask(
     servers: &[Address],
     config: ChannelConfig,
     timeout: Duration,
-) -> Result<(Address, ClusterId), CliError> {
+) -> Result<(Address, ClusterId)> {
     let connect = |address: &Address| Channel::new(env, address.clone(), config);
     let channels: Vec<_> = servers.iter().map(connect).collect();
     let on_wait = |last: &str| stderr::log(format_args!("waiting for a metadata server; {last}"));
@@ -54,7 +54,7 @@ pub(in crate::cli) async fn rediscover(
     path: &Path,
     expected: Option<ClusterId>,
     timeout: Duration,
-) -> Result<(ClusterId, MemberList), CliError> {
+) -> Result<(ClusterId, MemberList)> {
     let saved =
         members_file::load(path).filter(|(cluster, _)| expected.is_none_or(|expected| expected == *cluster));
     let Some((cluster, members)) = saved else {

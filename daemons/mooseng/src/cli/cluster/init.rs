@@ -2,7 +2,7 @@
 //! existing cluster: with an emptied disk, that voter would have forgotten its votes and acknowledgements.
 
 use crate::cli::client::{parse, run_without_credential};
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::host::{self, HostFiles, HostOptions, HostPlan};
 use crate::cli::new_store;
 use crate::cli::output::print_line;
@@ -41,7 +41,7 @@ pub(in crate::cli) struct InitOptions {
     host: HostOptions,
 }
 
-pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<()> {
     let options: InitOptions = parse(matches)?;
     let files = HostFiles::new(options.host.root.as_deref())?;
     let (token, _lock) = create(&files, &options.host, options.token.uses, !options.no_encryption)?;
@@ -60,7 +60,7 @@ pub(in crate::cli) fn create(
     options: &HostOptions,
     uses: u32,
     encrypts: bool,
-) -> Result<(String, File), CliError> {
+) -> Result<(String, File)> {
     // Mistakes in the flags come first, so that they leave nothing behind.
     let plan = (!files.is_member()).then(|| options.plan(files, None)).transpose()?;
     let lock = files.lock()?;
@@ -92,13 +92,7 @@ pub(in crate::cli) fn create(
     Ok((token, lock))
 }
 
-async fn found(
-    env: &RealEnv,
-    files: &HostFiles,
-    plan: &HostPlan,
-    uses: u32,
-    encrypts: bool,
-) -> Result<(), CliError> {
+async fn found(env: &RealEnv, files: &HostFiles, plan: &HostPlan, uses: u32, encrypts: bool) -> Result<()> {
     let data = &plan.meta_data;
     if files.read(FOUNDING).is_some() {
         new_store::discard(data)?;

@@ -3,7 +3,7 @@
 
 use crate::cli::actions::flag;
 use crate::cli::backup::{FileTarget, name_file, print_info, read_info};
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::meta::{SECTION, journal_config};
 use crate::cli::output::escaped;
 use crate::cli::process::run_main;
@@ -39,7 +39,7 @@ pub(in crate::cli) fn command() -> Command {
         .arg(flag("yes", "Do not ask for confirmation"))
 }
 
-pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<()> {
     let settings = settings(&SECTION, matches)?;
     let data: PathBuf = settings.get("data")?;
     let journal = journal_config(&settings)?;
@@ -90,7 +90,7 @@ pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 }
 
 /// Refuses files from before an unconfirmed generation. That would win every slot, also against their later changes.
-fn check_not_older(matches: &ArgMatches, generation: u64) -> Result<(), CliError> {
+fn check_not_older(matches: &ArgMatches, generation: u64) -> Result<()> {
     for path in matches.get_many::<PathBuf>("file").into_iter().flatten() {
         if read_info(path)?.generation < generation {
             return Err(CliError::Usage(format!(

@@ -1,6 +1,6 @@
 //! How commands find a console and ask it.
 
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::output::escaped;
 use mooseng_admin::action::to_json;
 use mooseng_admin::context::{Admin, ClientSettings};
@@ -28,7 +28,7 @@ fn route(env: &RealEnv, settings: &ClientSettings) -> LeaderRoute {
 }
 
 /// Never empty. A server that has just started does not know the consoles yet.
-async fn addresses(env: &RealEnv, settings: &ClientSettings) -> Result<Vec<ConsoleAddress>, CliError> {
+async fn addresses(env: &RealEnv, settings: &ClientSettings) -> Result<Vec<ConsoleAddress>> {
     let end = env.clock().now() + settings.timeout;
     let mut servers = route(env, settings);
     while env.clock().now() < end {
@@ -44,7 +44,7 @@ async fn addresses(env: &RealEnv, settings: &ClientSettings) -> Result<Vec<Conso
 }
 
 /// One for each console, all with the same token.
-pub(in crate::cli) async fn links(env: &RealEnv, settings: &ClientSettings) -> Result<Vec<String>, CliError> {
+pub(in crate::cli) async fn links(env: &RealEnv, settings: &ClientSettings) -> Result<Vec<String>> {
     let consoles = addresses(env, settings).await?;
     let token = to_hex(&create_sign_in(&mut route(env, settings)).await?.0);
     Ok(consoles.iter().map(|console| format!("{}/login#{token}", escaped(&console.url))).collect())
@@ -57,7 +57,7 @@ pub(in crate::cli) struct Consoles {
 }
 
 impl Consoles {
-    pub(in crate::cli) async fn find(Admin { env, settings, .. }: &Admin) -> Result<Self, CliError> {
+    pub(in crate::cli) async fn find(Admin { env, settings, .. }: &Admin) -> Result<Self> {
         let connect = |console: ConsoleAddress| {
             Channel::new(env, Address::new(console.address), ChannelConfig::default())
         };
@@ -66,10 +66,7 @@ impl Consoles {
     }
 
     /// Stays with the first console that answers, because each numbers its events differently.
-    pub(in crate::cli) async fn ask<T: DeserializeOwned>(
-        &mut self,
-        question: Question,
-    ) -> Result<T, CliError> {
+    pub(in crate::cli) async fn ask<T: DeserializeOwned>(&mut self, question: Question) -> Result<T> {
         let request = ConsoleQuestion { json: to_json(&question).to_string() };
         let mut failure = String::new();
         for channel in self.channels.clone() {

@@ -1,6 +1,6 @@
 //! The certificates of a console. It gets its own with an operator's credential, or from a process that has one.
 
-use crate::cli::failure::CliError;
+use crate::cli::failure::Result;
 use crate::credentials::{self, CredentialError};
 use crate::settings::{RoleSettings, SettingsError};
 use mooseng_api::http::{Https, load_certificate};
@@ -55,7 +55,7 @@ fn role_of(credential: &Credential) -> Option<Role> {
 }
 
 impl Certifier {
-    pub(super) fn new(source: PathBuf, saved: PathBuf, mut names: Vec<String>) -> Result<Self, CliError> {
+    pub(super) fn new(source: PathBuf, saved: PathBuf, mut names: Vec<String>) -> Result<Self> {
         if !matches!(role_of(&credentials::load(&source)?), Some(Role::Operator | Role::Console)) {
             let problem = "is not an operator's; run the console on a metadata host";
             return Err(CredentialError::new(&source, problem).into());

@@ -3,7 +3,7 @@
 use super::path::LocalPath;
 use super::run_copier;
 use crate::cli::client::parse;
-use crate::cli::failure::CliError;
+use crate::cli::failure::Result;
 use crate::cli::output::{count, escaped, print_line};
 use clap::{ArgMatches, Args};
 use mooseng_fuse::SystemFiles;
@@ -24,7 +24,7 @@ pub(in crate::cli) struct CloneOptions {
     snapshot: Option<String>,
 }
 
-pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<()> {
     let options: CloneOptions = parse(matches)?;
     let path = LocalPath::new(&options.source)?;
     let source = match &options.snapshot {

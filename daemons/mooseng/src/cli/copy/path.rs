@@ -1,7 +1,7 @@
 //! The paths in the arguments of a copy, of which the end may be removed.
 
 use super::{failed, problem};
-use crate::cli::failure::CliError;
+use crate::cli::failure::Result;
 use mooseng_client::copier::Files;
 use mooseng_client::mount::FsError;
 use mooseng_core::namespace::{Name, Refusal};
@@ -27,7 +27,7 @@ fn read_link(path: &Path) -> Option<(u32, PathBuf)> {
 
 impl LocalPath {
     /// Root follows only its own symbolic links. That of a user could lead a copy to any place.
-    pub(super) fn new(argument: &Path) -> Result<Self, CliError> {
+    pub(super) fn new(argument: &Path) -> Result<Self> {
         let absolute = std::path::absolute(argument).map_err(|error| problem(argument, error))?;
         let follows_last = argument.as_os_str().as_bytes().ends_with(b"/");
         let mut rest = Vec::from_iter(absolute.iter().rev().map(OsStr::to_owned));
@@ -56,23 +56,23 @@ impl LocalPath {
         Ok(Self(path))
     }
 
-    pub(super) fn open(&self) -> Result<SystemFile, CliError> {
+    pub(super) fn open(&self) -> Result<SystemFile> {
         SystemFiles::at(&self.0).map_err(|error| failed(&self.0, &error))
     }
 
-    fn name(&self, name: &OsStr) -> Result<Name, CliError> {
+    fn name(&self, name: &OsStr) -> Result<Name> {
         Name::new(name.as_bytes().to_vec()).map_err(|refusal| problem(&self.0, refusal))
     }
 
     /// Its directory, and its name there.
-    pub(super) fn split(&self) -> Result<(Self, Name), CliError> {
+    pub(super) fn split(&self) -> Result<(Self, Name)> {
         let (parent, name) =
             self.0.parent().zip(self.0.file_name()).ok_or(problem(&self.0, Refusal::Exists))?;
         Ok((Self(parent.to_owned()), self.name(name)?))
     }
 
     /// Its mount point, and the names below that.
-    pub(super) fn in_mount(&self) -> Result<(Self, Vec<Name>), CliError> {
+    pub(super) fn in_mount(&self) -> Result<(Self, Vec<Name>)> {
         let outside = || problem(&self.0, "is in no mount of MooseNG; name a path below a mount point");
         let point = mooseng_fuse::locate(&self.0).ok_or_else(outside)?.point;
         let names =
@@ -82,7 +82,7 @@ impl LocalPath {
 
     /// Opens it as a snapshot has it. The deepest directory that has one of this name chooses it, even from the trash.
     /// The highest one from which the path leads anywhere finds the inode, because those below may have other names now.
-    pub(super) fn in_snapshot(&self, snapshot: &str) -> Result<SystemFile, CliError> {
+    pub(super) fn in_snapshot(&self, snapshot: &str) -> Result<SystemFile> {
         let missing =
             || problem(&self.0, format!("is in no snapshot `{snapshot}`; see `mooseng snapshot ls`"));
         let name = Name::new(snapshot.to_owned()).map_err(|_| missing())?;

@@ -2,7 +2,7 @@
 
 use super::path::LocalPath;
 use super::{below, failed, problem, run_copier};
-use crate::cli::failure::CliError;
+use crate::cli::failure::Result;
 use crate::cli::output::{count, escaped, print_line};
 use crate::settings::FromText;
 use clap::{ArgMatches, Args};
@@ -34,7 +34,7 @@ fn time_ago(text: &str) -> Result<WallTime, String> {
     Ok(WallTime(UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(ago).as_nanos() as i64))
 }
 
-pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<()> {
     let options: RestoreOptions = crate::cli::client::parse(matches)?;
     let path = former_path(LocalPath::new(&options.path)?);
     let (mut base, names) = path.in_mount()?;

@@ -4,7 +4,7 @@ use super::path::LocalPath;
 use super::{problem, run_copier};
 use crate::cli::client;
 use crate::cli::client::run_client;
-use crate::cli::failure::CliError;
+use crate::cli::failure::Result;
 use crate::cli::output::{count, escaped, print_line, surface};
 use clap::{ArgMatches, Args};
 use mooseng_admin::consent::Consent;
@@ -28,7 +28,7 @@ pub(in crate::cli) struct RollbackOptions {
     consent: Consent,
 }
 
-pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<()> {
     let options: RollbackOptions = client::parse(matches)?;
     let argument = matches.get_raw("directory").and_then(|mut values| values.next());
     let argument = Path::new(argument.unwrap_or_default());

@@ -2,7 +2,7 @@
 
 use super::directory;
 use crate::cli::client::{parse_subcommand, run_without_credential};
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::output::print_line;
 use crate::cli::redeem::{parse_token, redeem};
 use crate::credentials::LocalAuthority;
@@ -27,7 +27,7 @@ pub(in crate::cli) struct RedeemOptions {
     export: bool,
 }
 
-pub(in crate::cli) fn fetch(matches: &ArgMatches) -> Result<(), CliError> {
+pub(in crate::cli) fn fetch(matches: &ArgMatches) -> Result<()> {
     let (settings, RedeemOptions { token, out, export }) = parse_subcommand(matches)?;
     let role = export.then_some(Role::Mount);
     let token = parse_token(&token)?;

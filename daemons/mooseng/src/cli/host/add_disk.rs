@@ -1,7 +1,7 @@
 //! `mooseng disk add`: gives this host's chunk server more disks, or replaces a lost store. Nothing restarts.
 
 use crate::cli::client::{parse_subcommand, run_without_credential};
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::host::{
     self, CHUNK_PORT, DiskFile, DiskPlan, HostConfig, HostFiles, check_empty, check_port, check_usable,
     stores,
@@ -40,7 +40,7 @@ pub(in crate::cli) struct AddDiskOptions {
     yes: bool,
 }
 
-pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<()> {
     let (settings, options) = &parse_subcommand::<AddDiskOptions>(matches)?;
     let timeout = settings.timeout;
     let files = HostFiles::new(options.root.as_deref())?;
@@ -99,7 +99,7 @@ pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 }
 
 /// A known directory keeps its name.
-fn parse(config: &HostConfig, text: &str) -> Result<DiskPlan, CliError> {
+fn parse(config: &HostConfig, text: &str) -> Result<DiskPlan> {
     let mut disk = DiskPlan::parse(text)?;
     if !text.contains('=')
         && let Some((known, _)) = config.disks.iter().find(|(other, _)| other.data == disk.data)
@@ -110,7 +110,7 @@ fn parse(config: &HostConfig, text: &str) -> Result<DiskPlan, CliError> {
 }
 
 /// The port of the host's chunk server, and whether that runs.
-fn chunk_port(files: &HostFiles, config: &HostConfig, flag: Option<u16>) -> Result<(u16, bool), CliError> {
+fn chunk_port(files: &HostFiles, config: &HostConfig, flag: Option<u16>) -> Result<(u16, bool)> {
     let Some((address, port)) = files.chunk_address() else {
         let port = flag.unwrap_or(CHUNK_PORT);
         return check_port(&config.address, port).map(|()| (port, false));
@@ -127,7 +127,7 @@ fn check(
     config: &HostConfig,
     disk: &DiskPlan,
     options: &AddDiskOptions,
-) -> Result<Option<ServerId>, CliError> {
+) -> Result<Option<ServerId>> {
     match config.disks.iter().find(|(other, _)| other.name == disk.name || other.data == disk.data) {
         Some((other, server)) if other.name == disk.name && other.data == disk.data => {
             stores::check_owner(&disk.data, config.identity(*server)).map(|()| Some(*server))
@@ -159,7 +159,7 @@ fn add_metadata_disk(
     mut config: HostConfig,
     data: &Path,
     options: &AddDiskOptions,
-) -> Result<(), CliError> {
+) -> Result<()> {
     config.disks.clear();
     run_without_credential(async |env| {
         stores::create_if_missing(data, config.identity(config.number), Role::Metadata, !options.yes).await?;

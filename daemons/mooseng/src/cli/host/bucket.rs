@@ -1,7 +1,7 @@
 //! `mooseng disk bucket add` and `rm`: let this host's chunk server serve a bucket, or end that.
 
 use crate::cli::client::{parse_subcommand, run_client};
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::host::{BucketFile, HostFiles, disk_files, failure_at, give_to_chunk_server, sync_ancestors};
 use crate::cli::output::{escaped, print_line, surface};
 use crate::cli::process::create_dir;
@@ -88,12 +88,12 @@ impl Target {
         self.server.is_none_or(|own| own == server.server)
     }
 
-    async fn status(&mut self) -> Result<StatusReply, CliError> {
+    async fn status(&mut self) -> Result<StatusReply> {
         Ok(call!(self.leader, ClusterClient::status, StatusRequest {})?)
     }
 
     /// Lets the chunk servers serve this bucket under the label, or none. Only an operator may order that.
-    async fn order(&mut self, label: Label, bucket: Option<u64>) -> Result<(), CliError> {
+    async fn order(&mut self, label: Label, bucket: Option<u64>) -> Result<()> {
         let servers: BTreeSet<u64> = match self.server {
             Some(own) => [own].into(),
             None => self.leader.report().await?.chunk_servers.iter().map(|disk| disk.process).collect(),
@@ -103,7 +103,7 @@ impl Target {
         Ok(())
     }
 
-    async fn wait_until_served(&mut self, bucket: u64) -> Result<(), CliError> {
+    async fn wait_until_served(&mut self, bucket: u64) -> Result<()> {
         loop {
             let report = self.leader.report().await?;
             let mut servers =
@@ -119,8 +119,8 @@ impl Target {
 fn with_target(
     options: &BucketOptions,
     settings: ClientSettings,
-    command: impl AsyncFnOnce(Target) -> Result<(), CliError>,
-) -> Result<(), CliError> {
+    command: impl AsyncFnOnce(Target) -> Result<()>,
+) -> Result<()> {
     if let Some(directory) = options.directory.clone() {
         return run_client(settings, async |admin| {
             command(Target { leader: admin.leader(), env: admin.env, directory, server: None }).await
@@ -148,7 +148,7 @@ fn with_target(
     })
 }
 
-pub(in crate::cli) fn add(matches: &ArgMatches) -> Result<(), CliError> {
+pub(in crate::cli) fn add(matches: &ArgMatches) -> Result<()> {
     let (settings, options) = &parse_subcommand::<AddBucketOptions>(matches)?;
 
     let secret = File::open(&options.secret).and_then(|file| io::read_to_string(file.take(SECRET_BYTES_MAX)));
@@ -192,11 +192,7 @@ pub(in crate::cli) fn add(matches: &ArgMatches) -> Result<(), CliError> {
 }
 
 /// Checks that the label is free or is that of this bucket, and then claims the prefix.
-async fn claim(
-    target: &mut Target,
-    bucket: &S3Bucket,
-    options: &AddBucketOptions,
-) -> Result<BucketIdentity, CliError> {
+async fn claim(target: &mut Target, bucket: &S3Bucket, options: &AddBucketOptions) -> Result<BucketIdentity> {
     let label = options.bucket.label;
     let failure = |why: String| CliError::Other(format!("{}: {}", options.url, escaped(&why)));
     let late = |_| failure("it does not answer; check the endpoint and the network".to_owned());
@@ -255,7 +251,7 @@ async fn claim(
     tokio::time::timeout(WAIT_MAX, drawn.claim(bucket)).await.map_err(late)?.map_err(failure)
 }
 
-pub(in crate::cli) fn remove(matches: &ArgMatches) -> Result<(), CliError> {
+pub(in crate::cli) fn remove(matches: &ArgMatches) -> Result<()> {
     let (settings, options) = &parse_subcommand::<BucketOptions>(matches)?;
 
     let label = options.label;

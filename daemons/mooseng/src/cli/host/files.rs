@@ -17,7 +17,7 @@
 
 use super::disk_file::{DiskFile, disk_files};
 use super::options::{DiskPlan, HostPlan, with_port};
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::process::{create_data_dir, create_dir};
 use crate::cli::{credential, master_keys};
 use crate::credentials::{self, LocalAuthority, write_secret};
@@ -84,7 +84,7 @@ pub(in crate::cli) fn default_settings() -> PathBuf {
 }
 
 /// Makes the names of a directory and its ancestors durable.
-pub(in crate::cli) fn sync_ancestors(directory: &Path) -> Result<(), CliError> {
+pub(in crate::cli) fn sync_ancestors(directory: &Path) -> Result<()> {
     // This process has created none that it cannot open.
     let mut readable = directory.ancestors().filter_map(|path| Some((path, File::open(path).ok()?)));
     readable.try_for_each(|(path, file)| match file.sync_all() {
@@ -108,7 +108,7 @@ fn text<'a>(table: &'a Table, section: &str, key: &str) -> Option<&'a str> {
     table.get(section)?.get(key)?.as_str()
 }
 
-fn parse<T>(path: &Path, read: impl FnOnce(&Table) -> Option<T>) -> Result<T, CliError> {
+fn parse<T>(path: &Path, read: impl FnOnce(&Table) -> Option<T>) -> Result<T> {
     let table = fs::read_to_string(path).map_err(failure_at(path))?.parse().ok();
     table.as_ref().and_then(read).ok_or_else(|| {
         CliError::Other(format!(
@@ -150,7 +150,7 @@ impl HostConfig {
 }
 
 impl HostFiles {
-    pub(in crate::cli) fn new(root: Option<&Path>) -> Result<Self, CliError> {
+    pub(in crate::cli) fn new(root: Option<&Path>) -> Result<Self> {
         let (settings, data) = match root {
             Some(root) => (root.join("etc/mooseng"), root.join(&DATA[1..])),
             None => (credential::directory(), DATA.into()),
@@ -208,7 +208,7 @@ impl HostFiles {
     }
 
     /// Excludes other commands until the returned file is closed.
-    pub(in crate::cli) fn lock(&self) -> Result<File, CliError> {
+    pub(in crate::cli) fn lock(&self) -> Result<File> {
         if !self.settings.exists() {
             // The servers' users read their settings there, whatever the umask is.
             fs::create_dir_all(&self.settings)
@@ -230,11 +230,11 @@ impl HostFiles {
         fs::read_to_string(self.path(name)).ok()
     }
 
-    pub(in crate::cli) fn write(&self, name: &str, text: &str) -> Result<(), CliError> {
+    pub(in crate::cli) fn write(&self, name: &str, text: &str) -> Result<()> {
         write_secret(&self.path(name), text.as_bytes()).map_err(failure_at(&self.path(name)))
     }
 
-    pub(in crate::cli) fn remove(&self, name: &str) -> Result<(), CliError> {
+    pub(in crate::cli) fn remove(&self, name: &str) -> Result<()> {
         match fs::remove_file(self.path(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed
@@ -252,12 +252,12 @@ impl HostFiles {
         self.read(STARTING)
     }
 
-    pub(in crate::cli) fn finish(&self) -> Result<(), CliError> {
+    pub(in crate::cli) fn finish(&self) -> Result<()> {
         self.remove(STARTING)
     }
 
     /// Refuses to overwrite a key that may be the only copy.
-    pub(in crate::cli) fn check_unused(&self) -> Result<(), CliError> {
+    pub(in crate::cli) fn check_unused(&self) -> Result<()> {
         let keys =
             [self.master_key(), self.host_credential(true), self.host_credential(false), self.path("disks")];
         match keys.iter().find(|path| path.exists()) {
@@ -269,7 +269,7 @@ impl HostFiles {
         }
     }
 
-    pub(in crate::cli) fn load(&self) -> Result<HostConfig, CliError> {
+    pub(in crate::cli) fn load(&self) -> Result<HostConfig> {
         let mut config = parse(&self.host_settings(), |table| {
             let members = table.get("client")?.get("metadata")?.as_array().filter(|all| !all.is_empty())?;
             Some(HostConfig {
@@ -306,7 +306,7 @@ impl HostFiles {
         parse(&self.host_settings(), |table| text(table, "meta", name).map(str::to_owned)).ok()
     }
 
-    pub(in crate::cli) fn save_credentials(&self, enrolment: &Enrolment) -> Result<(), CliError> {
+    pub(in crate::cli) fn save_credentials(&self, enrolment: &Enrolment) -> Result<()> {
         if let Some((credential, master_key)) = &enrolment.metadata {
             master_keys::add(
                 &self.master_key(),
@@ -322,7 +322,7 @@ impl HostFiles {
         &self,
         config: &HostConfig,
         credential: &Credential,
-    ) -> Result<(), CliError> {
+    ) -> Result<()> {
         Ok(credentials::save(
             &self.server_credential(&Principal::chunk(chunk_process(config.number))),
             credential,
@@ -346,7 +346,7 @@ impl HostFiles {
         disk: &DiskPlan,
         server: ServerId,
         kind: Option<&str>,
-    ) -> Result<(), CliError> {
+    ) -> Result<()> {
         create_data_dir(&disk.data)?;
         sync_ancestors(&disk.data)?;
         let mut entries = vec![("server", Value::from(server.0 as i64)), ("data", path_value(&disk.data))];
@@ -362,7 +362,7 @@ impl HostFiles {
         config: &HostConfig,
         port: u16,
         credential: &Credential,
-    ) -> Result<(), CliError> {
+    ) -> Result<()> {
         self.save_chunk_credential(config, credential)?;
         if self.chunk_settings().exists() {
             return Ok(());
@@ -391,7 +391,7 @@ impl HostFiles {
         enrolment: &Enrolment,
         chunks: &[(ServerId, Credential)],
         note: &str,
-    ) -> Result<(), CliError> {
+    ) -> Result<()> {
         let has_metadata = enrolment.metadata.is_some();
         let mut members = enrolment.members.clone();
         members
@@ -428,7 +428,7 @@ impl HostFiles {
         &self,
         config: &HostConfig,
         own: &[(&'static str, Value)],
-    ) -> Result<(), CliError> {
+    ) -> Result<()> {
         if self.is_installed {
             // It would take precedence, and lists the old group.
             let _ = fs::remove_file(self.members_file(true));
@@ -472,7 +472,7 @@ impl HostFiles {
 }
 
 /// Writes a file that holds no secret. A running server can read it as soon as it has its name.
-pub(super) fn publish(path: &Path, text: &str) -> Result<(), CliError> {
+pub(super) fn publish(path: &Path, text: &str) -> Result<()> {
     let new = path.with_added_extension("new");
     let written = write_secret(&new, text.as_bytes()).and_then(|()| {
         fs::set_permissions(&new, Permissions::from_mode(0o644))?;

@@ -1,7 +1,7 @@
 //! `mooseng host join`: makes this computer a host of a cluster. Numbers, certificates and roles come from the leader.
 
 use crate::cli::client::{parse_subcommand, run_without_credential};
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::host::{self, HostConfig, HostFiles, HostOptions, HostPlan};
 use crate::cli::output::print_line;
 use crate::cli::redeem::{nonce, parse_token};
@@ -36,7 +36,7 @@ pub(in crate::cli) struct JoinOptions {
     keep_data: bool,
 }
 
-pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<()> {
     let (settings, options) = &parse_subcommand::<JoinOptions>(matches)?;
     let timeout = settings.timeout;
     let token = parse_token(&options.token)?;
@@ -58,7 +58,7 @@ pub(super) fn enter(
     options: &HostOptions,
     keeps_data: bool,
     timeout: Duration,
-) -> Result<File, CliError> {
+) -> Result<File> {
     // Mistakes in the flags come first, so that they leave nothing behind.
     let plan = (!files.is_member()).then(|| options.plan(files, token.servers.first())).transpose()?;
     let lock = files.lock()?;
@@ -87,7 +87,7 @@ async fn redeem(
     token: &Token,
     host: JoiningHost,
     timeout: Duration,
-) -> Result<(Enrolment, LeaderRoute), CliError> {
+) -> Result<(Enrolment, LeaderRoute)> {
     let is_first_attempt = files.read(JOINING).is_none();
     let enrolment = match hosts::join(env, token, nonce(env, &files.path(JOINING))?, host, timeout).await {
         Err(refused @ LeaderError::Refused(_)) if is_first_attempt => {
@@ -106,7 +106,7 @@ async fn enrol(
     token: &Token,
     (plan, keeps_data): (&HostPlan, bool),
     timeout: Duration,
-) -> Result<(), CliError> {
+) -> Result<()> {
     if files.read(JOINING).is_none() {
         files.check_unused()?;
     }
@@ -129,7 +129,7 @@ async fn return_to_cluster(
     token: &Token,
     options: &HostOptions,
     timeout: Duration,
-) -> Result<(), CliError> {
+) -> Result<()> {
     let config = files.load()?;
     // The token may be of another cluster, or the host may have missed a rotation of the CA. Only the leader can
     // distinguish these. It checks the host's name and number.
@@ -167,7 +167,7 @@ async fn return_to_cluster(
     host::restart(files, &config)
 }
 
-async fn report_replacement(env: &RealEnv, files: &HostFiles, config: &HostConfig) -> Result<(), CliError> {
+async fn report_replacement(env: &RealEnv, files: &HostFiles, config: &HostConfig) -> Result<()> {
     let (leader, own) = (&mut host::leader(env, files, config)?, config.number.0);
     let Some(old) = leader.hosts().await?.into_iter().find(|host| host.successor == own) else {
         return Ok(());

@@ -6,7 +6,7 @@ use super::files::{HostConfig, HostFiles, failure_at};
 use super::services::uses_systemd;
 use super::stores;
 use crate::cli::data_directory::has_store;
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use clap::{Args, ValueHint, value_parser};
 use mooseng_admin::value::parse_value;
 use mooseng_core::env::Address;
@@ -90,7 +90,7 @@ pub(in crate::cli) fn with_port(host: &str, port: u16) -> Address {
 
 impl DiskPlan {
     /// Parses `[NAME=]DIRECTORY`. The default name is the last component of the path.
-    pub(in crate::cli) fn parse(text: &str) -> Result<Self, CliError> {
+    pub(in crate::cli) fn parse(text: &str) -> Result<Self> {
         let named = text.split_once('=').filter(|(name, _)| !name.contains('/'));
         let path = Path::new(named.map_or(text, |(_, path)| path));
         let data = std::path::absolute(path).map_err(|error| CliError::Usage(format!("disk: {error}")))?;
@@ -101,7 +101,7 @@ impl DiskPlan {
     }
 
     /// Refuses too many disks, a repeated name or directory, and a directory inside another.
-    pub(in crate::cli) fn check_apart(disks: &[Self], meta_data: Option<&PathBuf>) -> Result<(), CliError> {
+    pub(in crate::cli) fn check_apart(disks: &[Self], meta_data: Option<&PathBuf>) -> Result<()> {
         if disks.len() > DISKS_MAX {
             return Err(CliError::Usage(format!("disk: too many; give a host at most {DISKS_MAX}")));
         }
@@ -126,11 +126,7 @@ impl HostOptions {
     }
 
     /// Refuses flags that contradict the files of an earlier run. Servers may have used those files already.
-    pub(in crate::cli) fn check_unchanged(
-        &self,
-        files: &HostFiles,
-        config: &HostConfig,
-    ) -> Result<(), CliError> {
+    pub(in crate::cli) fn check_unchanged(&self, files: &HostFiles, config: &HostConfig) -> Result<()> {
         let differs = |flag: Option<&str>, saved: &str| flag.is_some_and(|flag| flag != saved);
         if differs(self.name.as_deref(), &config.name) {
             return Err(CliError::Other(format!(
@@ -170,11 +166,7 @@ impl HostOptions {
     }
 
     /// Fills in the defaults. The default address is the one from which this computer reaches `server`.
-    pub(in crate::cli) fn plan(
-        &self,
-        files: &HostFiles,
-        server: Option<&Address>,
-    ) -> Result<HostPlan, CliError> {
+    pub(in crate::cli) fn plan(&self, files: &HostFiles, server: Option<&Address>) -> Result<HostPlan> {
         let name = self.name();
         let address = self.address.clone().map_or_else(|| own_address(server), Ok)?;
         let address = address.trim_matches(['[', ']']).to_owned();
@@ -243,7 +235,7 @@ impl HostPlan {
     }
 
     /// Checks that the servers will be able to start, before a token is used. Asks if a disk seems to be missing.
-    pub(in crate::cli) fn check_free(&self, keeps_data: bool) -> Result<(), CliError> {
+    pub(in crate::cli) fn check_free(&self, keeps_data: bool) -> Result<()> {
         for data in self.directories() {
             if !keeps_data || !has_store(data)? {
                 check_empty(data)?;
@@ -273,7 +265,7 @@ pub(super) fn real_path(data: &Path) -> PathBuf {
 }
 
 /// Refuses a data directory that the systemd units cannot use, if they will run the servers.
-pub(in crate::cli) fn check_usable(files: &HostFiles, data: &Path) -> Result<(), CliError> {
+pub(in crate::cli) fn check_usable(files: &HostFiles, data: &Path) -> Result<()> {
     if data.ancestors().find(|above| above.exists()).is_some_and(mooseng_fuse::is_in_mount) {
         return Err(CliError::Usage(format!(
             "{}: is in a MooseNG mount; choose a directory on a disk",
@@ -301,7 +293,7 @@ pub(in crate::cli) fn check_usable(files: &HostFiles, data: &Path) -> Result<(),
     }
 }
 
-pub(in crate::cli) fn check_port(host: &str, port: u16) -> Result<(), CliError> {
+pub(in crate::cli) fn check_port(host: &str, port: u16) -> Result<()> {
     let address = with_port(host, port);
     TcpListener::bind(address.as_str()).map(drop).map_err(|error| {
         CliError::Other(format!("{address}: cannot listen: {}", describe_listen_error(&error)))
@@ -313,7 +305,7 @@ fn is_content(entry: &DirEntry) -> bool {
     entry.file_name() != "lost+found" && entry.file_name() != "identity.new"
 }
 
-pub(in crate::cli) fn check_empty(data: &Path) -> Result<(), CliError> {
+pub(in crate::cli) fn check_empty(data: &Path) -> Result<()> {
     if data.exists()
         && fs::read_dir(data).map_err(failure_at(data))?.flatten().any(|entry| is_content(&entry))
     {
@@ -325,7 +317,7 @@ pub(in crate::cli) fn check_empty(data: &Path) -> Result<(), CliError> {
     Ok(())
 }
 
-fn own_address(server: Option<&Address>) -> Result<String, CliError> {
+fn own_address(server: Option<&Address>) -> Result<String> {
     let route = |any: &str| {
         let socket = UdpSocket::bind(any).ok()?;
         socket.connect(server.map_or(ELSEWHERE, Address::as_str)).ok()?;

@@ -2,7 +2,7 @@
 
 use super::files::publish;
 use super::{HostConfig, HostFiles, failure_at};
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::output::{escaped, print_line};
 use crate::cli::{credential, members_file};
 use mooseng_admin::context::ClientSettings;
@@ -21,11 +21,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// The route to the leader, under the host's own credential.
-pub(in crate::cli) fn leader(
-    env: &RealEnv,
-    files: &HostFiles,
-    config: &HostConfig,
-) -> Result<Leader, CliError> {
+pub(in crate::cli) fn leader(env: &RealEnv, files: &HostFiles, config: &HostConfig) -> Result<Leader> {
     credential::adopt(env, &files.host_credential(config.has_metadata))?;
     let saved = members_file::load(&files.members_file(config.has_metadata));
     let mut servers = saved.map_or_default(|(_, members)| members.get());
@@ -46,7 +42,7 @@ fn roles(files: &HostFiles, config: &HostConfig) -> Vec<&'static str> {
     all.into_iter().filter_map(|(role, is_present)| is_present.then_some(role)).collect()
 }
 
-fn systemctl(arguments: &[&str], roles: &[&str]) -> Result<(), CliError> {
+fn systemctl(arguments: &[&str], roles: &[&str]) -> Result<()> {
     let units: Vec<_> = roles.iter().map(|role| format!("mooseng-{role}")).collect();
     if units.is_empty() {
         return Ok(());
@@ -61,7 +57,7 @@ fn systemctl(arguments: &[&str], roles: &[&str]) -> Result<(), CliError> {
 }
 
 /// Makes running servers use new credentials now, instead of within a minute.
-pub(in crate::cli) fn restart(files: &HostFiles, config: &HostConfig) -> Result<(), CliError> {
+pub(in crate::cli) fn restart(files: &HostFiles, config: &HostConfig) -> Result<()> {
     if uses_systemd(files) {
         return systemctl(&["try-restart"], &roles(files, config));
     }
@@ -73,7 +69,7 @@ pub(in crate::cli) fn restart(files: &HostFiles, config: &HostConfig) -> Result<
 ///
 /// The other units take their files at each start. This one gets disks and buckets while it runs, and one hung disk
 /// must not delay its start.
-pub(in crate::cli) fn give_to_chunk_server(files: &HostFiles, path: &Path) -> Result<(), CliError> {
+pub(in crate::cli) fn give_to_chunk_server(files: &HostFiles, path: &Path) -> Result<()> {
     if !uses_systemd(files) {
         return Ok(());
     }
@@ -89,7 +85,7 @@ pub(in crate::cli) fn give_to_chunk_server(files: &HostFiles, path: &Path) -> Re
 }
 
 /// Makes a unit wait for the file systems of its data directory, and then take what root has written there.
-pub(in crate::cli) fn wait_for_mount(unit: &str, data: &Path) -> Result<(), CliError> {
+pub(in crate::cli) fn wait_for_mount(unit: &str, data: &Path) -> Result<()> {
     // systemd follows no links.
     let real = data.canonicalize().map_err(failure_at(data))?;
     let quoted = real.display().to_string().replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%");
@@ -106,7 +102,7 @@ pub(in crate::cli) async fn start(
     files: &HostFiles,
     config: &HostConfig,
     wait: Option<Option<Duration>>,
-) -> Result<bool, CliError> {
+) -> Result<bool> {
     start_servers(env, files, config, &roles_to_start(files, config), wait).await
 }
 
@@ -123,7 +119,7 @@ pub(in crate::cli) async fn start_servers(
     config: &HostConfig,
     roles: &[&str],
     wait: Option<Option<Duration>>,
-) -> Result<bool, CliError> {
+) -> Result<bool> {
     if uses_systemd(files) {
         if let Some(data) = files.meta_data().filter(|data| data.exists()) {
             wait_for_mount("mooseng-meta", &data)?;

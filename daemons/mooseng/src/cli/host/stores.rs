@@ -3,7 +3,7 @@
 use super::options::real_path;
 use super::{HostConfig, HostFiles, check_empty, give_to_chunk_server};
 use crate::cli::data_directory::has_store;
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::output::print_line;
 use crate::cli::process::create_data_dir;
 use mooseng_admin::consent::confirm;
@@ -16,11 +16,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// Creates the stores that a joining host lacks. `asks` if they should exist.
-pub(in crate::cli) async fn create_missing(
-    files: &HostFiles,
-    config: &HostConfig,
-    asks: bool,
-) -> Result<(), CliError> {
+pub(in crate::cli) async fn create_missing(files: &HostFiles, config: &HostConfig, asks: bool) -> Result<()> {
     let chunks = config.disks.iter().map(|(disk, server)| (disk.data.clone(), *server, Role::Chunks));
     for (data, server, role) in
         chunks.chain(files.meta_data().map(|data| (data, config.number, Role::Metadata)))
@@ -37,7 +33,7 @@ pub(in crate::cli) async fn create_if_missing(
     identity: Identity,
     role: Role,
     asks: bool,
-) -> Result<(), CliError> {
+) -> Result<()> {
     if has_store(data)? {
         return Ok(());
     }
@@ -52,7 +48,7 @@ pub(in crate::cli) async fn create_if_missing(
 }
 
 /// Refuses the store of another server. Leaves an unreadable identity to the server, which can use the second copy.
-pub(in crate::cli) fn check_owner(data: &Path, expected: Identity) -> Result<(), CliError> {
+pub(in crate::cli) fn check_owner(data: &Path, expected: Identity) -> Result<()> {
     match std::fs::read(data.join("identity")).ok().and_then(|contents| Identity::peek(&contents)) {
         Some(found) if found != expected => {
             let cluster = if found.cluster == expected.cluster { "" } else { " of another cluster" };
@@ -67,7 +63,7 @@ pub(in crate::cli) fn check_owner(data: &Path, expected: Identity) -> Result<(),
     }
 }
 
-fn confirm_loss(data: &Path, server: ServerId) -> Result<(), CliError> {
+fn confirm_loss(data: &Path, server: ServerId) -> Result<()> {
     let place = sign_of_missing_disk(data).map(|sign| format!(", and {sign}")).unwrap_or_default();
     print_line(format_args!(
         "{} has no store of server {}{place}.\nIf its disk is only not mounted, answer no. Otherwise the server starts EMPTY.",
@@ -78,7 +74,7 @@ fn confirm_loss(data: &Path, server: ServerId) -> Result<(), CliError> {
 }
 
 /// Asks before a new disk gets a directory that looks like a typo, or like a disk that is not mounted.
-pub(in crate::cli) fn confirm_place(data: &Path) -> Result<(), CliError> {
+pub(in crate::cli) fn confirm_place(data: &Path) -> Result<()> {
     let Some(sign) = sign_of_missing_disk(data) else { return Ok(()) };
     print_line(format_args!(
         "{} {sign}.\nIf a disk belongs there, answer no, and mount it first.",
@@ -88,7 +84,7 @@ pub(in crate::cli) fn confirm_place(data: &Path) -> Result<(), CliError> {
 }
 
 /// Refuses a directory in another server's store. Emptying or replacing that store would destroy both.
-pub(in crate::cli) fn check_outside_stores(data: &Path) -> Result<(), CliError> {
+pub(in crate::cli) fn check_outside_stores(data: &Path) -> Result<()> {
     let is_store = |above: &&Path| {
         let identity = above.join("identity");
         let mut magic = [0; 8];

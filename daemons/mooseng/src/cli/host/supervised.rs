@@ -3,7 +3,7 @@
 use super::join;
 use crate::cli::client::parse_subcommand;
 use crate::cli::cluster::init;
-use crate::cli::failure::{CliError, unless_missing};
+use crate::cli::failure::{CliError, Result, unless_missing};
 use crate::cli::host::{self, HostFiles, HostOptions, failure_at};
 use crate::cli::process::{run_main, stop_signal};
 use crate::cli::up::supervisor::{ProcessSpec, Supervisor, SupervisorConfig};
@@ -35,7 +35,7 @@ pub(in crate::cli) struct RunOptions {
     host: HostOptions,
 }
 
-pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<()> {
     let (settings, options) = &parse_subcommand::<RunOptions>(matches)?;
     let timeout = settings.timeout;
     let files = HostFiles::new(options.host.root.as_deref())?;
@@ -66,7 +66,7 @@ pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     })
 }
 
-fn become_member(files: &HostFiles, options: &RunOptions, timeout: Duration) -> Result<(), CliError> {
+fn become_member(files: &HostFiles, options: &RunOptions, timeout: Duration) -> Result<()> {
     let path = &options.token_file;
     let has_founded = files.is_member() && files.unfinished().is_some_and(|token| !token.is_empty());
     // With a token, the first host is one that has lost its files. It must not create a second cluster.
@@ -86,7 +86,7 @@ fn become_member(files: &HostFiles, options: &RunOptions, timeout: Duration) -> 
     files.finish()
 }
 
-fn wait_for_token(path: &Path) -> Result<Token, CliError> {
+fn wait_for_token(path: &Path) -> Result<Token> {
     if let Some(token) = read_token(path)? {
         return Ok(token);
     }
@@ -105,7 +105,7 @@ fn wait_for_token(path: &Path) -> Result<Token, CliError> {
 
 /// A missing or empty file has none.
 #[allow(clippy::disallowed_methods, reason = "the token is in a real file")]
-fn read_token(path: &Path) -> Result<Option<Token>, CliError> {
+fn read_token(path: &Path) -> Result<Option<Token>> {
     let text = unless_missing(std::fs::read_to_string(path)).map_err(failure_at(path))?.unwrap_or_default();
     if text.trim().is_empty() {
         return Ok(None);

@@ -1,7 +1,7 @@
 //! Which storage class each goal or class of MooseFS becomes.
 
 use super::moosefs;
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::ns::with_namespace;
 use crate::cli::output::escaped;
 use mooseng_admin::context::ClientSettings;
@@ -51,7 +51,7 @@ impl ClassTable {
         settings: ClientSettings,
         source: &Path,
         choices: &BTreeMap<String, String>,
-    ) -> Result<Self, CliError> {
+    ) -> Result<Self> {
         let definitions = moosefs::definitions(source)?;
         let exceptions = moosefs::classes(source)?;
         let names = BTreeSet::from_iter(exceptions.values());
@@ -89,7 +89,7 @@ impl ClassTable {
         Ok(Self { rows, exceptions })
     }
 
-    pub(super) fn check(&self) -> Result<(), CliError> {
+    pub(super) fn check(&self) -> Result<()> {
         self.rows().find_map(|row| row.obstacle.clone()).map_or(Ok(()), |line| Err(CliError::Other(line)))
     }
 

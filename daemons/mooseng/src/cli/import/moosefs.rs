@@ -1,7 +1,7 @@
 //! Reads what only the tools of MooseFS show. None of these calls changes anything. Paths in results are relative.
 
 use super::tree::walk;
-use crate::cli::failure::{CliError, problem};
+use crate::cli::failure::{CliError, Result, problem};
 use crate::cli::output::{count, escaped};
 use mooseng_core::namespace::{Limit, QuotaLimits};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ const ATTRIBUTES: [(&str, &str); 4] = [
 ];
 
 /// Returns the output without the leading `PATH:`, or `None` if the path is gone, or too long for the tools.
-fn ask(tool: &str, flags: &str, path: &Path) -> Result<Option<String>, CliError> {
+fn ask(tool: &str, flags: &str, path: &Path) -> Result<Option<String>> {
     if path.as_os_str().len() >= PATH_BYTES_MAX {
         return Ok(None);
     }
@@ -42,12 +42,12 @@ fn ask(tool: &str, flags: &str, path: &Path) -> Result<Option<String>, CliError>
 }
 
 /// The goal or storage class of `top`, and of each file or directory that has another than its parent.
-pub(super) fn classes(top: &Path) -> Result<BTreeMap<PathBuf, String>, CliError> {
+pub(super) fn classes(top: &Path) -> Result<BTreeMap<PathBuf, String>> {
     exceptions("mfsgetsclass", top, true)
 }
 
 /// Likewise for the trash times of directories, in seconds.
-pub(super) fn trash_times(top: &Path) -> Result<BTreeMap<PathBuf, u32>, CliError> {
+pub(super) fn trash_times(top: &Path) -> Result<BTreeMap<PathBuf, u32>> {
     let parse = |(path, text): (PathBuf, String)| match text.parse() {
         Ok(seconds) => Ok((path, seconds)),
         Err(_) => Err(problem(&top.join(path), format!("has the unknown trash time `{text}`"))),
@@ -56,7 +56,7 @@ pub(super) fn trash_times(top: &Path) -> Result<BTreeMap<PathBuf, u32>, CliError
 }
 
 /// One call sums up a whole tree, so this enters only the directories that have several values below them.
-fn exceptions(tool: &str, top: &Path, with_files: bool) -> Result<BTreeMap<PathBuf, String>, CliError> {
+fn exceptions(tool: &str, top: &Path, with_files: bool) -> Result<BTreeMap<PathBuf, String>> {
     let mut found = BTreeMap::new();
     walk("settings of MooseFS read", top, String::new(), |below, entry, inherited| {
         if !(entry.is_dir() || (with_files && entry.is_file())) {
@@ -91,7 +91,7 @@ pub(super) struct Definition {
 }
 
 /// Leaves out a definition in an unknown form.
-pub(super) fn definitions(top: &Path) -> Result<BTreeMap<String, Definition>, CliError> {
+pub(super) fn definitions(top: &Path) -> Result<BTreeMap<String, Definition>> {
     Ok(ask("mfslistsclass", "-l", top)?.unwrap_or_default().lines().filter_map(definition).collect())
 }
 
@@ -140,7 +140,7 @@ impl Quota {
     }
 }
 
-pub(super) fn quotas(top: &Path) -> Result<BTreeMap<PathBuf, Quota>, CliError> {
+pub(super) fn quotas(top: &Path) -> Result<BTreeMap<PathBuf, Quota>> {
     let mut found = BTreeMap::new();
     walk("quotas of MooseFS read", top, (), |below, entry, ()| {
         let path = top.join(below);
@@ -159,7 +159,7 @@ pub(super) fn quotas(top: &Path) -> Result<BTreeMap<PathBuf, Quota>, CliError> {
 }
 
 /// A line for each extra attribute that the tree has.
-pub(super) fn lost_attributes(top: &Path) -> Result<Vec<String>, CliError> {
+pub(super) fn lost_attributes(top: &Path) -> Result<Vec<String>> {
     let summary = ask("mfsgeteattr", "-nr", top)?.unwrap_or_default();
     let loss = |(name, remedy): &(&str, &str)| {
         let rows = summary.lines().filter_map(|line| line.rsplit_once(" :"));

@@ -5,7 +5,7 @@ use super::classes::ClassTable;
 use super::record::Record;
 use super::tree::{ShortPath, Trees, find, hash, is_gone, walk};
 use super::{ImportOptions, contents};
-use crate::cli::failure::{CliError, problem};
+use crate::cli::failure::{CliError, Result, problem};
 use indicatif::{ProgressBar, ProgressStyle};
 use mooseng_core::class::FileClass;
 use mooseng_core::history::VIEWS_NAME;
@@ -54,7 +54,7 @@ struct Failures<'a> {
 
 impl Failures<'_> {
     /// An entry that has vanished from the source is no failure.
-    fn note<T>(&self, path: &Path, result: io::Result<T>) -> Result<Option<T>, CliError> {
+    fn note<T>(&self, path: &Path, result: io::Result<T>) -> Result<Option<T>> {
         let has_vanished = || {
             let found =
                 ShortPath::to(&self.trees.source, path).and_then(|short| fs::symlink_metadata(&*short));
@@ -69,7 +69,7 @@ impl Failures<'_> {
         if self.count.fetch_add(1, Relaxed) < FAILURES_MAX { Ok(None) } else { self.check().map(|()| None) }
     }
 
-    fn check(&self) -> Result<(), CliError> {
+    fn check(&self) -> Result<()> {
         if self.count.load(Relaxed) == 0 {
             return Ok(());
         }
@@ -82,7 +82,7 @@ pub(super) fn run(
     options: &ImportOptions,
     classes: &ClassTable,
     record: &mut Record,
-) -> Result<Outcome, CliError> {
+) -> Result<Outcome> {
     let start = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(options.clock_skew);
     let start = start.saturating_sub(CTIME_STEP).as_secs().cast_signed();
     record.saved.complete_until.get_or_insert(start);
@@ -146,12 +146,7 @@ struct Scan {
 }
 
 /// Creates the directories, removes what the source lacks, and lists the other entries that need work.
-fn scan(
-    trees: &Trees,
-    classes: &ClassTable,
-    record: &Record,
-    failures: &Failures<'_>,
-) -> Result<Scan, CliError> {
+fn scan(trees: &Trees, classes: &ClassTable, record: &Record, failures: &Failures<'_>) -> Result<Scan> {
     let lists = Lists { directory: record.new_lists()?, ..Lists::default() };
     let mut scan = Scan { lists, ..Scan::default() };
     walk("entries scanned", &trees.source, false, |path, source, is_in_replaced| {
@@ -272,7 +267,7 @@ fn copy_attributes(trees: &Trees, path: &Path, source: &Metadata) -> io::Result<
     Attributes::read(&from, source)?.give_to(&to).map(Some)
 }
 
-fn set_class(trees: &Trees, path: &Path, class: Option<FileClass>) -> Result<(), CliError> {
+fn set_class(trees: &Trees, path: &Path, class: Option<FileClass>) -> Result<()> {
     let Some(class) = class else { return Ok(()) };
     let full = trees.target.join(path);
     if SystemFiles::at(&full).map_err(|error| problem(&full, error))?.status.class == Some(class) {
@@ -291,7 +286,7 @@ fn fingerprint(path: &Path, found: &Metadata) -> u64 {
 }
 
 /// Checks that the source is as the scan has seen it, and gives each file its own class.
-fn finish(trees: &Trees, classes: &ClassTable, digest: u64) -> Result<(), CliError> {
+fn finish(trees: &Trees, classes: &ClassTable, digest: u64) -> Result<()> {
     let mut rest = digest;
     let mut classes_set = Ok(());
     walk("entries checked", &trees.source, (), |path, source, ()| {
@@ -326,7 +321,7 @@ struct OpenList {
 }
 
 impl Lists {
-    fn add(&mut self, name: &Candidate) -> Result<(), CliError> {
+    fn add(&mut self, name: &Candidate) -> Result<()> {
         let Some(task) = name.task else { return Ok(()) };
         let list = &mut self.open[task as usize];
         list.paths.extend([name.path.as_os_str().as_bytes(), b"\0"].concat());
@@ -335,7 +330,7 @@ impl Lists {
         if list.files < LIST_FILES_MAX && list.bytes < LIST_BYTES_MAX { Ok(()) } else { self.close(task) }
     }
 
-    fn close(&mut self, task: Task) -> Result<(), CliError> {
+    fn close(&mut self, task: Task) -> Result<()> {
         let list = std::mem::take(&mut self.open[task as usize]);
         if list.files > 0 {
             let file = self.file(self.closed.len());
@@ -351,7 +346,7 @@ impl Lists {
 }
 
 /// Returns the number of regular files that it has copied.
-fn copy(trees: &Trees, lists: &Lists, jobs: u16, failures: &Failures<'_>) -> Result<u64, CliError> {
+fn copy(trees: &Trees, lists: &Lists, jobs: u16, failures: &Failures<'_>) -> Result<u64> {
     let style =
         ProgressStyle::with_template("{bar:30} {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left");
     let bytes = lists.closed.iter().fold(0, |sum: u64, (_, bytes)| sum.saturating_add(*bytes));
@@ -368,7 +363,7 @@ fn copy(trees: &Trees, lists: &Lists, jobs: u16, failures: &Failures<'_>) -> Res
         }
         Ok::<_, CliError>(copied)
     };
-    let work = || -> Result<u64, CliError> {
+    let work = || -> Result<u64> {
         let mut copied = 0;
         loop {
             let number = next.fetch_add(1, Relaxed);

@@ -3,7 +3,7 @@
 use super::classes::ClassTable;
 use super::tree::{Trees, walk};
 use super::{exports, moosefs};
-use crate::cli::failure::{CliError, problem};
+use crate::cli::failure::{Result, problem};
 use crate::cli::ns::with_namespace;
 use crate::cli::output::{count, escaped, human_size, print_line, table};
 use mooseng_admin::context::ClientSettings;
@@ -28,7 +28,7 @@ pub(super) fn print(
     trees: &Trees,
     choices: Option<&BTreeMap<String, String>>,
     exports: Option<&Path>,
-) -> Result<(), CliError> {
+) -> Result<()> {
     let grants = exports.map(|file| grants(trees, file)).transpose()?.unwrap_or_default();
     let classes = choices.map(|choices| ClassTable::read(settings.clone(), &trees.source, choices));
     let classes = classes.transpose()?.unwrap_or_default();
@@ -78,7 +78,7 @@ pub(super) fn print(
 }
 
 /// The name and the redundancy of the class that the target gives to new files.
-fn inherited_class(settings: ClientSettings, trees: &Trees) -> Result<(String, StorageClass), CliError> {
+fn inherited_class(settings: ClientSettings, trees: &Trees) -> Result<(String, StorageClass)> {
     let mut path = trees.in_cluster(Path::new(""))?;
     if !trees.target.exists() {
         path = path.split_last().map(|(parent, _)| parent).unwrap_or_default();
@@ -90,7 +90,7 @@ fn inherited_class(settings: ClientSettings, trees: &Trees) -> Result<(String, S
     })
 }
 
-fn losses_of_moosefs(trees: &Trees, classes: &ClassTable) -> Result<Vec<String>, CliError> {
+fn losses_of_moosefs(trees: &Trees, classes: &ClassTable) -> Result<Vec<String>> {
     let mut losses = vec![
         "the trash, and the trash times of single files".to_owned(),
         "the sharing of chunks between snapshots: each becomes a full copy".to_owned(),
@@ -106,7 +106,7 @@ fn losses_of_moosefs(trees: &Trees, classes: &ClassTable) -> Result<Vec<String>,
 }
 
 /// Takes the source's mount point for the root of MooseFS.
-fn grants(trees: &Trees, file: &Path) -> Result<Vec<String>, CliError> {
+fn grants(trees: &Trees, file: &Path) -> Result<Vec<String>> {
     let text = fs::read_to_string(file).map_err(|error| problem(file, error))?;
     let device = |path: &Path| fs::metadata(path).ok().map(|found| found.dev());
     let point = trees.source.ancestors().take_while(|above| device(above) == device(&trees.source)).last();

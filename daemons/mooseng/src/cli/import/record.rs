@@ -1,7 +1,7 @@
 //! What one pass leaves for the next, in a local directory. Nothing of it is in the target, which must equal the source.
 
 use super::tree::{Trees, hash, is_empty, unless_gone, walk};
-use crate::cli::failure::{CliError, problem};
+use crate::cli::failure::{Result, problem};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, TryLockError};
@@ -32,7 +32,7 @@ pub(super) struct Record {
 
 impl Record {
     /// Creates the target if it is missing.
-    pub(super) fn open(state: &Path, trees: &Trees, overwrites: bool) -> Result<Self, CliError> {
+    pub(super) fn open(state: &Path, trees: &Trees, overwrites: bool) -> Result<Self> {
         let Trees { source, target, .. } = trees;
         let private = |path: &Path| DirBuilder::new().recursive(true).mode(0o700).create(path);
         let found = private(target).and_then(|()| fs::metadata(target));
@@ -60,7 +60,7 @@ impl Record {
     }
 
     /// Fails if others have changed the target since the last pass, because the next one would undo that.
-    pub(super) fn check_untouched(&self, target: &Path) -> Result<(), CliError> {
+    pub(super) fn check_untouched(&self, target: &Path) -> Result<()> {
         let Some(ended) = self.saved.ended else { return Ok(()) };
         walk("entries of the target checked", target, (), |path, found, ()| {
             if found.ctime() > ended {
@@ -73,20 +73,20 @@ impl Record {
     }
 
     /// `margin` is how far the clock of the cluster may be ahead.
-    pub(super) fn end_pass(&mut self, margin: Duration) -> Result<(), CliError> {
+    pub(super) fn end_pass(&mut self, margin: Duration) -> Result<()> {
         let time = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_add(margin);
         self.saved.ended = time.as_secs().try_into().ok();
         self.save()
     }
 
-    pub(super) fn save(&self) -> Result<(), CliError> {
+    pub(super) fn save(&self) -> Result<()> {
         let file = self.directory.join(FILE);
         let text = serde_json::to_vec(&self.saved).map_err(|error| problem(&file, error))?;
         mooseng_fs::credentials::write_secret(&file, &text).map_err(|error| problem(&file, error))
     }
 
     /// An empty directory for the lists of this pass.
-    pub(super) fn new_lists(&self) -> Result<PathBuf, CliError> {
+    pub(super) fn new_lists(&self) -> Result<PathBuf> {
         let lists = self.directory.join("lists");
         unless_gone(&lists, fs::remove_dir_all(&lists))?;
         fs::create_dir(&lists).map_err(|error| problem(&lists, error))?;
@@ -94,7 +94,7 @@ impl Record {
     }
 
     /// Ends the import, so that a forgotten pass cannot delete what users then write.
-    pub(super) fn remove(self) -> Result<(), CliError> {
+    pub(super) fn remove(self) -> Result<()> {
         let removed = fs::remove_dir_all(&self.directory);
         let synced = removed.and_then(|()| File::open(self.directory.with_file_name(""))?.sync_all());
         synced.map_err(|error| problem(&self.directory, error))

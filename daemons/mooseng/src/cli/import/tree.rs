@@ -1,7 +1,7 @@
 //! The two ends of an import, and the walk of its source.
 
 use super::counter;
-use crate::cli::failure::{CliError, problem};
+use crate::cli::failure::{Result, problem};
 use crate::cli::ns::mounted::read_path;
 use mooseng_admin::path::NsPath;
 use mooseng_core::namespace::Name;
@@ -27,7 +27,7 @@ pub(super) struct Trees {
 
 impl Trees {
     /// `named` is the path of the cluster that the argument `target` stands for.
-    pub(super) fn new(source: &Path, target: &Path, named: &NsPath) -> Result<Self, CliError> {
+    pub(super) fn new(source: &Path, target: &Path, named: &NsPath) -> Result<Self> {
         let source = fs::canonicalize(source).map_err(|error| problem(source, error))?;
         let real = real_path(target).ok();
         let is_named = |path: &Path| read_path(path).is_ok_and(|it| it.names() == named.names());
@@ -51,7 +51,7 @@ impl Trees {
     }
 
     /// After an unmount, the source would look empty, and the target would be the local disk.
-    pub(super) fn check_mounted(&self) -> Result<(), CliError> {
+    pub(super) fn check_mounted(&self) -> Result<()> {
         for (path, first) in [&self.source, &self.target_point].into_iter().zip(self.devices) {
             if device(path)? != first {
                 return Err(problem(path, "was unmounted meanwhile; mount it, and repeat the command"));
@@ -79,13 +79,13 @@ impl Trees {
     }
 
     /// Stores all that the target's mount has buffered.
-    pub(super) fn sync(&self) -> Result<(), CliError> {
+    pub(super) fn sync(&self) -> Result<()> {
         self.check_mounted()?;
         mooseng_fuse::sync_mount(&self.target_point).map_err(|error| problem(&self.target_point, error))
     }
 
     /// The target's path in the cluster, for a path below the source.
-    pub(super) fn in_cluster(&self, below: &Path) -> Result<NsPath, CliError> {
+    pub(super) fn in_cluster(&self, below: &Path) -> Result<NsPath> {
         below.iter().try_fold(self.target_in_cluster.clone(), |path, name| {
             let name = Name::new(name.as_bytes().to_vec()).map_err(|refusal| problem(below, refusal))?;
             Ok(path.join(name))
@@ -135,17 +135,17 @@ fn real_path(path: &Path) -> io::Result<PathBuf> {
     })
 }
 
-fn device(path: &Path) -> Result<u64, CliError> {
+fn device(path: &Path) -> Result<u64> {
     fs::metadata(path).map(|found| found.dev()).map_err(|error| problem(path, error))
 }
 
-pub(super) fn is_empty(directory: &Path) -> Result<bool, CliError> {
+pub(super) fn is_empty(directory: &Path) -> Result<bool> {
     let first = fs::read_dir(directory).and_then(|mut entries| entries.next().transpose());
     first.map(|entry| entry.is_none()).map_err(|error| problem(directory, error))
 }
 
 /// `None` if the path is gone.
-pub(super) fn unless_gone<T>(path: &Path, result: io::Result<T>) -> Result<Option<T>, CliError> {
+pub(super) fn unless_gone<T>(path: &Path, result: io::Result<T>) -> Result<Option<T>> {
     match result {
         Ok(found) => Ok(Some(found)),
         Err(error) if is_gone(&error) => Ok(None),
@@ -169,8 +169,8 @@ pub(super) fn walk<T>(
     what: &'static str,
     top: &Path,
     above: T,
-    mut visit: impl FnMut(&Path, &Metadata, &T) -> Result<Option<T>, CliError>,
-) -> Result<(), CliError> {
+    mut visit: impl FnMut(&Path, &Metadata, &T) -> Result<Option<T>>,
+) -> Result<()> {
     let progress = counter(what);
     let found = fs::metadata(top).map_err(|error| problem(top, error))?;
     let mut pending = Vec::from_iter(visit(Path::new(""), &found, &above)?.map(|it| (PathBuf::new(), it)));

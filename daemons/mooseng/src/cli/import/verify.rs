@@ -3,7 +3,7 @@
 use super::attributes::Attributes;
 use super::contents;
 use super::tree::{Trees, find, walk};
-use crate::cli::failure::{CliError, problem};
+use crate::cli::failure::{Result, problem};
 use crate::cli::output::{count, escaped, print_line};
 use std::collections::BTreeMap;
 use std::fs::Metadata;
@@ -11,7 +11,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-pub(super) fn run(trees: &Trees) -> Result<(), CliError> {
+pub(super) fn run(trees: &Trees) -> Result<()> {
     let mut differences = 0;
     let mut report = |path: &Path, what: &str| {
         differences += 1;

@@ -1,6 +1,6 @@
 //! Background mounts. The command starts a mount process, and returns once that serves or has failed.
 
-use super::super::failure::CliError;
+use super::super::failure::{CliError, Result};
 use rustix::process::{set_parent_process_death_signal, setsid};
 use std::ffi::OsString;
 use std::fs::File;
@@ -10,7 +10,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
 /// Spawns a mount process and waits until it has mounted. `arguments` follow `mooseng mount`.
-pub(super) fn start(arguments: impl IntoIterator<Item = OsString>) -> Result<(), CliError> {
+pub(super) fn start(arguments: impl IntoIterator<Item = OsString>) -> Result<()> {
     let failed = |error: io::Error| CliError::Spawn(format!("cannot start the mount process: {error}"));
     let mut process = Command::new(std::env::current_exe().map_err(failed)?)
         // The program may be a copy or hard link with the helper's name.
@@ -46,12 +46,12 @@ pub(super) fn close_inherited() {
 
 /// Detaches the child of `start` from its parent, terminal and working directory. Call this after mounting: an
 /// automounter blocks all other process groups at the mount point until then.
-pub(super) fn detach() -> Result<(), CliError> {
+pub(super) fn detach() -> Result<()> {
     outlive_parent()?;
     std::env::set_current_dir("/").map_err(failed)
 }
 
-pub(super) fn outlive_parent() -> Result<(), CliError> {
+pub(super) fn outlive_parent() -> Result<()> {
     set_parent_process_death_signal(None).map_err(failed)?;
     // Fails if the process is already a session leader, which is fine.
     let _ = setsid();
@@ -59,7 +59,7 @@ pub(super) fn outlive_parent() -> Result<(), CliError> {
 }
 
 /// Redirects standard error to syslog, or discards it if logger(1) is not installed.
-pub(super) fn log_to_syslog() -> Result<(), CliError> {
+pub(super) fn log_to_syslog() -> Result<()> {
     let logger = Command::new("logger")
         .args(["--tag", "mooseng", "--priority", "daemon.notice", &format!("--id={}", std::process::id())])
         .stdin(Stdio::piped())

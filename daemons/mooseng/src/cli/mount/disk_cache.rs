@@ -1,7 +1,7 @@
 //! `--cache-dir`: opens the disk cache of a mount. While its directory is unusable, every read is a miss.
 
 use super::request::MountRequest;
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use mooseng_client::disk_cache::DiskCache;
 use mooseng_core::id::ClusterId;
 use mooseng_machine::{CacheLocation, RealEnv};
@@ -9,7 +9,7 @@ use std::io;
 use std::path::Path;
 
 /// The mount would hide such a directory.
-pub(super) fn check_outside(request: &MountRequest, point: &Path) -> Result<(), CliError> {
+pub(super) fn check_outside(request: &MountRequest, point: &Path) -> Result<()> {
     if request.cache_directory.as_ref().is_some_and(|path| path.starts_with(point)) {
         let error = request.settings.invalid("cache-dir", "is in the mount point", "a local directory");
         return Err(error.into());
@@ -21,7 +21,7 @@ pub(super) async fn open(
     env: &RealEnv,
     request: &MountRequest,
     cluster: ClusterId,
-) -> Result<Option<DiskCache>, CliError> {
+) -> Result<Option<DiskCache>> {
     let Some(directory) = &request.cache_directory else { return Ok(None) };
     // Every cluster uses the same slice IDs.
     let path = directory.join(format!("cluster-{}", cluster.0));

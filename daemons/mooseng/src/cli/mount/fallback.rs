@@ -3,7 +3,7 @@
 //! The second session is opened at the start. So a wrong credential shows at once, and the right one stays renewed.
 
 use super::super::credential::CREDENTIAL;
-use super::super::failure::CliError;
+use super::super::failure::{CliError, Result};
 use super::health::MountRole;
 use super::origin::OriginSource;
 use super::request::MountRequest;
@@ -37,11 +37,7 @@ pub(super) struct Fallback {
 
 impl Fallback {
     /// `None` without the setting.
-    pub(super) fn prepare(
-        env: &RealEnv,
-        first: &MountRequest,
-        subtree: &Subtree,
-    ) -> Result<Option<Self>, CliError> {
+    pub(super) fn prepare(env: &RealEnv, first: &MountRequest, subtree: &Subtree) -> Result<Option<Self>> {
         let Some(path) = &first.fallback else { return Ok(None) };
         if !subtree.is_in_volume() {
             return Err(CliError::Other(format!(

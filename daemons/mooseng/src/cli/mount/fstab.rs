@@ -11,7 +11,7 @@ pub(in super::super) use manual::manual_sections;
 #[cfg(test)]
 pub(in super::super) use manual::option_meanings;
 
-use super::super::failure::CliError;
+use super::super::failure::{CliError, Result};
 use super::super::output::announce;
 use super::super::{one_line, report_usage, tree};
 use super::background;
@@ -82,7 +82,7 @@ pub(in crate::cli) fn run(arguments: Vec<OsString>) -> u8 {
     }
 }
 
-fn mount(matches: &ArgMatches) -> Result<(), CliError> {
+fn mount(matches: &ArgMatches) -> Result<()> {
     if matches.contains_id("namespace") {
         return Err(CliError::Usage("-N: not supported; run mount with nsenter --mount".to_owned()));
     }

@@ -1,6 +1,6 @@
 //! The settings of one mount, checked before anything is started.
 
-use super::super::failure::CliError;
+use super::super::failure::{CliError, Result};
 use super::super::{SECTIONS, client, credential, host, reload, settings};
 use super::source::MountSource;
 use super::{ROLES, SECTION};
@@ -39,7 +39,7 @@ pub(super) struct MountRequest {
 }
 
 impl MountRequest {
-    pub(super) fn read(matches: &ArgMatches) -> Result<Self, CliError> {
+    pub(super) fn read(matches: &ArgMatches) -> Result<Self> {
         let mut settings = settings(&SECTION, matches)?;
         let source: Option<&MountSource> = matches.get_one("source");
         let default_file = host::default_settings();
@@ -60,7 +60,7 @@ impl MountRequest {
         Self::check(settings, source)
     }
 
-    pub(super) fn check(settings: RoleSettings, source: Option<&MountSource>) -> Result<Self, CliError> {
+    pub(super) fn check(settings: RoleSettings, source: Option<&MountSource>) -> Result<Self> {
         let timeout = settings.at_least("timeo", TIMEO_MIN)?;
         let operation_timeout = if settings.get("soft")? { timeout } else { WITHOUT_LIMIT };
         let mut config = MountConfig::new(SessionConfig {

@@ -2,7 +2,7 @@
 //! Until it has mounted, the command can be repeated on this computer. On a running mount, it renews the credential.
 
 use super::super::client::run_without_credential;
-use super::super::failure::CliError;
+use super::super::failure::{CliError, Result};
 use super::super::output::{escaped, print_line};
 use super::super::{credential, redeem};
 use super::request::{MountRequest, absolute};
@@ -22,7 +22,7 @@ fn credential_path(configured: Option<PathBuf>) -> PathBuf {
 
 /// Replaces the credential of the mount at `point`, which then adopts it. False if no mount with that file runs there.
 /// It does not look at `point` itself, because a mount whose credential has expired does not answer.
-pub(super) fn renew(token: &Token, request: &MountRequest, point: &Path) -> Result<bool, CliError> {
+pub(super) fn renew(token: &Token, request: &MountRequest, point: &Path) -> Result<bool> {
     let path = credential_path(credential::configured(&request.settings)?);
     let mounted = std::path::absolute(point).ok().and_then(|point| {
         let mounted = mooseng_fuse::locate(&point).filter(|mounted| mounted.point == point)?;
@@ -56,7 +56,7 @@ pub(super) fn mount(
     request: &MountRequest,
     point: &Path,
     detaches: bool,
-) -> Result<(), CliError> {
+) -> Result<()> {
     let configured = credential::configured(&request.settings)?;
     let path = credential_path(configured.clone());
     let target = |enrolment: &Enrolment| {

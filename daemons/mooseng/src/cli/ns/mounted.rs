@@ -2,7 +2,7 @@
 //!
 //! Nothing here sends a request through the kernel, so a command works on a file whose system calls hang.
 
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::mount::origin;
 use clap::ArgMatches;
 use mooseng_admin::error::AdminError;
@@ -93,8 +93,8 @@ pub(in crate::cli) fn paths(matches: &ArgMatches) -> Vec<&NsPath> {
 /// Fails unless a path from [`translate`] has one meaning, and leads to the file that its mount shows.
 pub(in crate::cli) async fn check(
     path: &NsPath,
-    mut find: impl AsyncFnMut(&NsPath) -> Result<Option<u64>, CliError>,
-) -> Result<(), CliError> {
+    mut find: impl AsyncFnMut(&NsPath) -> Result<Option<u64>>,
+) -> Result<()> {
     let Some(NamedMount { point, other_meaning, anchors, .. }) = path.mount() else { return Ok(()) };
     let refuse = |problem: String| Err(CliError::Usage(format!("{}: {problem}", point.display())));
     for Anchor { name, path, inode } in anchors {

@@ -3,7 +3,7 @@
 use super::Report;
 use crate::cli::console::{Consoles, time_ago};
 use crate::cli::events;
-use crate::cli::failure::CliError;
+use crate::cli::failure::Result;
 use mooseng_admin::action::to_json;
 use mooseng_admin::actions::session;
 use mooseng_admin::actions::session::ListedSession;
@@ -22,7 +22,7 @@ use std::time::Duration;
 const EVENTS_MAX: usize = 10_000;
 const SLOW_CALLS_AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
 
-pub(super) async fn collect(report: &mut Report, admin: &Admin) -> Result<Survey, CliError> {
+pub(super) async fn collect(report: &mut Report, admin: &Admin) -> Result<Survey> {
     let mut survey = admin.survey().await?;
     if !report.has_file_names {
         remove_names(&mut survey);
@@ -76,12 +76,12 @@ pub(in crate::cli) fn remove_names(survey: &mut Survey) {
     }
 }
 
-async fn cluster_settings(leader: &mut Leader) -> Result<Value, CliError> {
+async fn cluster_settings(leader: &mut Leader) -> Result<Value> {
     let reply = call!(leader, AdminClient::list_settings, ListSettingsRequest {})?;
     Ok(reply.settings.into_iter().map(|setting| (setting.name, setting.value)).collect())
 }
 
-async fn sessions(leader: &mut Leader, has_file_names: bool) -> Result<Value, CliError> {
+async fn sessions(leader: &mut Leader, has_file_names: bool) -> Result<Value> {
     let mut sessions = session::list(leader, Surface::Text).await?;
     if !has_file_names {
         // A mount point is often named after the directory that it shows.
@@ -92,7 +92,7 @@ async fn sessions(leader: &mut Leader, has_file_names: bool) -> Result<Value, Cl
     Ok(sessions.iter().map(|status| to_json(&ListedSession::of(status))).collect())
 }
 
-async fn ask_console(report: &mut Report, admin: &Admin) -> Result<(), CliError> {
+async fn ask_console(report: &mut Report, admin: &Admin) -> Result<()> {
     let mut consoles = Consoles::find(admin).await?;
     let mut newest_first = Vec::<Event>::new();
     while newest_first.len() < EVENTS_MAX {

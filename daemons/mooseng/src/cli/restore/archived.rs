@@ -2,7 +2,7 @@
 
 use super::plan;
 use crate::cli::actions::flag;
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::output::{escaped, human_duration};
 use crate::cli::{archive, backup};
 use clap::{Arg, ArgGroup, ArgMatches, Command, value_parser};
@@ -39,7 +39,7 @@ pub(super) fn add_sources(
     sources: &mut Sources,
     matches: &ArgMatches,
     now: WallTime,
-) -> Result<Option<ListedPoint>, CliError> {
+) -> Result<Option<ListedPoint>> {
     let paths = Vec::from_iter(matches.get_many::<PathBuf>("file").into_iter().flatten());
     let generation = matches.get_one::<u64>("generation").copied();
     if let Some(text) = matches.get_one::<String>("at") {
@@ -85,14 +85,14 @@ fn warn(directory: &Path, defect: &str) {
     mooseng_machine::stderr::log(format_args!("warning: {}: {}", directory.display(), escaped(defect)));
 }
 
-fn join(sources: &mut Sources, directory: &Path, mut restored: Restored) -> Result<(), CliError> {
+fn join(sources: &mut Sources, directory: &Path, mut restored: Restored) -> Result<()> {
     restored.defects.iter().for_each(|defect| warn(directory, defect));
     let name = directory.display().to_string();
     restored.sources.copies.iter_mut().for_each(|copy| copy.source.clone_from(&name));
     Ok(sources.join(&name, restored.sources)?)
 }
 
-fn choose_point(directory: &Path, time: WallTime, generation: Option<u64>) -> Result<ListedPoint, CliError> {
+fn choose_point(directory: &Path, time: WallTime, generation: Option<u64>) -> Result<ListedPoint> {
     let listing = archive::read(directory, restore::list)?;
     listing.defects.iter().for_each(|defect| warn(directory, defect));
     listing.point_at(time, generation).cloned().ok_or_else(|| {
@@ -105,7 +105,7 @@ fn choose_point(directory: &Path, time: WallTime, generation: Option<u64>) -> Re
 }
 
 /// A time of day without a date is the last such time up to `now`.
-fn parse_time(text: &str, now: WallTime) -> Result<WallTime, CliError> {
+fn parse_time(text: &str, now: WallTime) -> Result<WallTime> {
     let today = utc(now);
     let bare = text.strip_suffix('Z').unwrap_or(text);
     let dated = bare.split_once(['T', ' ']);

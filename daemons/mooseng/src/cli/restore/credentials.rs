@@ -1,6 +1,6 @@
 //! Gives a restored host its credentials, from the CA in the backup.
 
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::{credential, master_keys};
 use crate::credentials::{self, CredentialError, LocalAuthority};
 use mooseng_core::env::Authority;
@@ -22,11 +22,7 @@ pub(super) struct Missing {
 
 /// Checks that this host can take the place of `server`, and writes nothing. `own` is the server's configured
 /// credential. Returns `None` for a cluster whose CA is not in its metadata.
-pub(super) fn find_missing(
-    state: &State,
-    server: ServerId,
-    own: Option<PathBuf>,
-) -> Result<Option<Missing>, CliError> {
+pub(super) fn find_missing(state: &State, server: ServerId, own: Option<PathBuf>) -> Result<Option<Missing>> {
     let Some(authorities) = state.authorities() else { return Ok(None) };
     let host = metadata_host(state, server)?;
     let authority = master_keys::open_backup(&master_keys::default_path(), state)?;
@@ -48,7 +44,7 @@ pub(super) fn find_missing(
     Ok(Some(Missing { authority, other, files }))
 }
 
-fn metadata_host(state: &State, server: ServerId) -> Result<&HostRecord, CliError> {
+fn metadata_host(state: &State, server: ServerId) -> Result<&HostRecord> {
     let fits = |host: &HostRecord| host.metadata && host.stage == Stage::Member;
     state.hosts.get(server).filter(|host| fits(host)).ok_or_else(|| {
         let hosts = state.hosts.all().filter(|(_, host)| fits(host));

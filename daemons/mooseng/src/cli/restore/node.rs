@@ -1,6 +1,6 @@
 //! Gives a restored host its `host.toml`, from its record in the backup and from the settings of the command.
 
-use crate::cli::failure::CliError;
+use crate::cli::failure::Result;
 use crate::cli::host::{HostConfig, HostFiles, check_usable, failure_at, uses_systemd};
 use crate::cli::meta::SECTION;
 use crate::settings::RoleSettings;
@@ -26,7 +26,7 @@ impl NodeSettings {
         voter: &FirstVoter,
         settings: &RoleSettings,
         data: &Path,
-    ) -> Result<Option<Self>, CliError> {
+    ) -> Result<Option<Self>> {
         let files = HostFiles::new(None)?;
         let Some(host) = state.hosts.get(voter.identity.server).filter(|_| !files.is_member()) else {
             return Ok(None);
@@ -59,7 +59,7 @@ impl NodeSettings {
     }
 
     /// Returns a line that says how to start the server.
-    pub(super) fn write(self) -> Result<String, CliError> {
+    pub(super) fn write(self) -> Result<String> {
         self.files.install_restored(&self.config, &self.own)?;
         let path = self.files.host_settings();
         let start = match self.uses_systemd() {

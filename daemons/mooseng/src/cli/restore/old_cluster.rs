@@ -1,7 +1,7 @@
 //! Keeps a restored or recovered server from replacing a cluster that has resumed its work before the server's first start.
 
 use super::plan::is_listening;
-use crate::cli::failure::{CliError, unless_missing};
+use crate::cli::failure::{CliError, Result, unless_missing};
 use crate::cli::host::failure_at;
 use crate::credentials::write_secret;
 use futures::future::join_all;
@@ -38,7 +38,7 @@ impl OldCluster {
     }
 
     /// Must precede the write of the new groups.
-    pub(in crate::cli) fn save(&self, data: &Path) -> Result<(), CliError> {
+    pub(in crate::cli) fn save(&self, data: &Path) -> Result<()> {
         let path = data.join(FILE);
         let text = serde_json::to_vec(self).map_err(io::Error::from);
         text.and_then(|text| write_secret(&path, &text)).map_err(failure_at(&path))
@@ -69,11 +69,7 @@ impl OldCluster {
 /// Refuses the first start of new groups if the old ones serve. `env` has the server's credential.
 ///
 /// `known` are the servers in this host's files, which may be newer than the backup.
-pub(in crate::cli) async fn check_start(
-    env: &RealEnv,
-    data: &Path,
-    known: &[Address],
-) -> Result<(), CliError> {
+pub(in crate::cli) async fn check_start(env: &RealEnv, data: &Path, known: &[Address]) -> Result<()> {
     let path = data.join(FILE);
     let resumed = data.join(RESUMED);
     // The first start removes that file.

@@ -2,7 +2,7 @@
 
 use crate::cli::actions::flag;
 use crate::cli::backup;
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::output::{count, escaped, human_size, path_text, print_json, print_line, table};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use futures::future::join_all;
@@ -43,7 +43,7 @@ pub(in crate::cli) fn with_options(command: Command) -> Command {
         .arg(flag("json", "Print JSON"))
 }
 
-pub(in crate::cli) fn add_files(sources: &mut Sources, matches: &ArgMatches) -> Result<(), CliError> {
+pub(in crate::cli) fn add_files(sources: &mut Sources, matches: &ArgMatches) -> Result<()> {
     for path in matches.get_many::<PathBuf>("file").into_iter().flatten() {
         let (info, states) = backup::read(path)?;
         sources.add(&path.display().to_string(), &info, states)?;
@@ -62,11 +62,7 @@ pub(super) async fn is_listening(address: &str) -> bool {
 }
 
 /// Builds the new groups. Writes nothing.
-pub(in crate::cli) fn build(
-    sources: Sources,
-    matches: &ArgMatches,
-    now: WallTime,
-) -> Result<Regrouped, CliError> {
+pub(in crate::cli) fn build(sources: Sources, matches: &ArgMatches, now: WallTime) -> Result<Regrouped> {
     let mut plan =
         regroup(sources.copies, matches.get_one("groups").copied(), now).map_err(CliError::Other)?;
     if plan.missing_slots > 0 && !matches.get_flag("allow-missing-slots") {
@@ -94,7 +90,7 @@ pub(in crate::cli) async fn check_space(
     data: &Path,
     plan: &Regrouped,
     journal: &JournalConfig,
-) -> Result<(), CliError> {
+) -> Result<()> {
     let images: u64 = plan.states.iter().flat_map(image).map(|chunk| chunk.len() as u64).sum();
     // The journal has a current and a prepared segment. The reserve is a third, and a larger second snapshot.
     let needed = 3 * journal.segment_bytes + images * 9 / 4 + (1 << 20);
@@ -110,7 +106,7 @@ pub(in crate::cli) async fn check_space(
     )))
 }
 
-pub(in crate::cli) fn describe(plan: &Regrouped, matches: &ArgMatches) -> Result<(), CliError> {
+pub(in crate::cli) fn describe(plan: &Regrouped, matches: &ArgMatches) -> Result<()> {
     let description = Description::of(plan);
     match matches.get_flag("json") {
         true => print_json(&description),
@@ -119,7 +115,7 @@ pub(in crate::cli) fn describe(plan: &Regrouped, matches: &ArgMatches) -> Result
 }
 
 /// Prints advice, unless the output is JSON.
-pub(in crate::cli) fn advise(line: &str, matches: &ArgMatches) -> Result<(), CliError> {
+pub(in crate::cli) fn advise(line: &str, matches: &ArgMatches) -> Result<()> {
     if matches.get_flag("json") { Ok(()) } else { print_line(line) }
 }
 

@@ -2,7 +2,7 @@
 //! servers, and the kernel lists those names for each network namespace.
 
 use super::credentials::connect_to_own;
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use mooseng_core::env::Address;
 use std::collections::BTreeSet;
 use std::io;
@@ -26,7 +26,7 @@ pub(super) fn start(servers: &str) {
 }
 
 /// The metadata servers of the `up` at the `default` addresses, or else of the only one. Empty if none runs.
-pub(in crate::cli) fn find_servers(default: &[Address]) -> Result<Vec<Address>, CliError> {
+pub(in crate::cli) fn find_servers(default: &[Address]) -> Result<Vec<Address>> {
     let table = std::fs::read("/proc/net/unix").unwrap_or_default();
     let table = String::from_utf8_lossy(&table);
     let names = table.lines().filter_map(|line| line.split_once(" @")?.1.strip_prefix(PREFIX));

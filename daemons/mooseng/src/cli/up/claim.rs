@@ -3,7 +3,7 @@
 
 #![allow(clippy::disallowed_types, reason = "binds real sockets to check that ports are free")]
 
-use super::super::failure::CliError;
+use super::super::failure::{CliError, Result};
 use super::super::process::create_dir;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
@@ -19,7 +19,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Creates the directory and locks it exclusively until the returned file is closed.
-pub(super) fn lock_directory(path: &Path) -> Result<File, CliError> {
+pub(super) fn lock_directory(path: &Path) -> Result<File> {
     let shown = path.display();
     let failed = |problem: &str| CliError::Other(format!("data: {shown}: {problem}"));
     // Other users pass through it to the mount point.
@@ -54,7 +54,7 @@ pub(super) fn find_conflict<'p>(ports: impl IntoIterator<Item = &'p Port>) -> Op
 }
 
 /// Checks that no other process listens on these ports.
-pub(super) fn check_free<'p>(ports: impl IntoIterator<Item = &'p Port>) -> Result<(), CliError> {
+pub(super) fn check_free<'p>(ports: impl IntoIterator<Item = &'p Port>) -> Result<()> {
     for Port { key, number, owner } in ports {
         let port = u16::try_from(*number).expect("the port range was validated");
         retry_briefly(|| {
@@ -72,7 +72,7 @@ pub(super) fn check_free<'p>(ports: impl IntoIterator<Item = &'p Port>) -> Resul
     Ok(())
 }
 
-fn retry_briefly(mut attempt: impl FnMut() -> Result<(), CliError>) -> Result<(), CliError> {
+fn retry_briefly(mut attempt: impl FnMut() -> Result<()>) -> Result<()> {
     for _ in 0..RETRY_TIMEOUT.as_millis() / RETRY_INTERVAL.as_millis() {
         if attempt().is_ok() {
             return Ok(());

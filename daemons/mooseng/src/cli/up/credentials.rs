@@ -4,7 +4,7 @@
 //! answers with the file's path. Only the owner can read that file. The sockets vanish with the process, and like the
 //! ports they belong to one network namespace.
 
-use super::super::failure::CliError;
+use super::super::failure::Result;
 use crate::cli::master_keys;
 use crate::credentials::{CredentialError, LocalAuthority, protect};
 use mooseng_core::env::Address;
@@ -47,11 +47,7 @@ pub(super) fn master_key(data: &Path) -> PathBuf {
 }
 
 /// Saves the keys of a new cluster.
-pub(super) fn save_keys(
-    data: &Path,
-    authority: &CertificateAuthority,
-    key: &MasterKey,
-) -> Result<(), CliError> {
+pub(super) fn save_keys(data: &Path, authority: &CertificateAuthority, key: &MasterKey) -> Result<()> {
     LocalAuthority::install(&data.join(DIRECTORY), authority.clone())?;
     master_keys::add(&master_key(data), [key])
 }
@@ -87,7 +83,7 @@ pub(super) fn socket_address(purpose: &str, server: &Address) -> io::Result<Sock
 }
 
 /// Answers [`find_credential`] until the process ends.
-pub(super) fn publish<'a>(data: &Path, servers: impl Iterator<Item = &'a Address>) -> Result<(), CliError> {
+pub(super) fn publish<'a>(data: &Path, servers: impl Iterator<Item = &'a Address>) -> Result<()> {
     let path =
         std::path::absolute(path(data, &operator())).map_err(|error| CredentialError::new(data, error))?;
     for server in servers {

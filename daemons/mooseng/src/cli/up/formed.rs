@@ -3,7 +3,7 @@
 //! Its name is `forming` until all servers are formatted, then `formed`. Only `forming` permits deleting
 //! unfinished stores: they never served a request. A missing or unreadable `formed` proves nothing.
 
-use super::super::failure::{CliError, unless_missing};
+use super::super::failure::{CliError, Result, unless_missing};
 use crate::cli::host::check_empty;
 use crate::cli::new_store::{self, sync};
 use std::fs;
@@ -14,13 +14,13 @@ const FORMING: &str = "forming";
 const FORMED: &str = "formed";
 
 /// Returns the metadata addresses, or `None` if the file does not exist.
-pub(super) fn read(data: &Path) -> Result<Option<String>, CliError> {
+pub(super) fn read(data: &Path) -> Result<Option<String>> {
     let path = data.join(FORMED);
     unless_missing(fs::read_to_string(&path)).map_err(failure_at(&path))
 }
 
 /// Records that formatting begins, and deletes the leftovers of an interrupted attempt.
-pub(super) fn begin(data: &Path, servers: &[PathBuf], addresses: &str) -> Result<(), CliError> {
+pub(super) fn begin(data: &Path, servers: &[PathBuf], addresses: &str) -> Result<()> {
     let forming = data.join(FORMING);
     for server in servers {
         if !forming.exists() && check_empty(server).is_err() {
@@ -39,7 +39,7 @@ pub(super) fn begin(data: &Path, servers: &[PathBuf], addresses: &str) -> Result
 }
 
 /// Records durably that all servers are formatted. No server may start before that.
-pub(super) fn finish(data: &Path) -> Result<(), CliError> {
+pub(super) fn finish(data: &Path) -> Result<()> {
     // The names of the server directories must be durable first.
     sync(data)?;
     fs::rename(data.join(FORMING), data.join(FORMED)).map_err(failure_at(data))?;

@@ -1,7 +1,7 @@
 //! Creates the cluster as `cluster init` does, with one host for each metadata server or chunk server.
 
 use super::{Cluster, RACKS, SEGMENT_BYTES, credentials};
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use mooseng_admin::local::{ADDRESS, NAME_PREFIX};
 use mooseng_core::id::ClusterId;
 use mooseng_machine::RealEnv;
@@ -11,7 +11,7 @@ use mooseng_meta_state::hosts::NewHost;
 use mooseng_storage::JournalConfig;
 
 impl Cluster {
-    pub(super) async fn found(&self, groups: u16) -> Result<ClusterId, CliError> {
+    pub(super) async fn found(&self, groups: u16) -> Result<ClusterId> {
         let mut founding = Founding::new(
             &RealEnv::without_disk()?.handle(),
             StateConfig::default(),

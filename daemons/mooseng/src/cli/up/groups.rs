@@ -1,7 +1,7 @@
 //! The number of metadata groups that a cluster begins with. The file `groups` keeps it, to check a later `--raft-groups`.
 
 use super::formed::failure_at;
-use crate::cli::failure::{CliError, unless_missing};
+use crate::cli::failure::{CliError, Result, unless_missing};
 use crate::settings::{RoleSettings, SettingKey, SettingsError, key};
 use std::fs;
 use std::io::Write;
@@ -24,14 +24,14 @@ pub(super) fn requested(settings: &RoleSettings) -> Result<Option<u16>, Settings
     }
 }
 
-pub(super) fn record(data: &Path, count: u16) -> Result<(), CliError> {
+pub(super) fn record(data: &Path, count: u16) -> Result<()> {
     let path = data.join(FILE);
     let write = |mut file: fs::File| writeln!(file, "{count}").and_then(|()| file.sync_all());
     fs::File::create(&path).and_then(write).map_err(failure_at(&path))
 }
 
 /// The number of groups that the cluster was created with. Fails if `requested` is another one.
-pub(super) fn recorded(data: &Path, requested: Option<u16>) -> Result<u16, CliError> {
+pub(super) fn recorded(data: &Path, requested: Option<u16>) -> Result<u16> {
     let path = data.join(FILE);
     let text = unless_missing(fs::read_to_string(&path)).map_err(failure_at(&path))?;
     let Ok(count) = text.as_deref().unwrap_or("1").trim().parse() else {

@@ -10,7 +10,7 @@ use super::claim::{self, Port};
 use super::formed::{self, failure_at};
 use super::supervisor::{ProcessSpec, Supervisor, SupervisorConfig};
 use super::{Cluster, NO_MOUNT, check_ports, console};
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::meta::metadata_budget;
 use crate::cli::output::announce;
 use crate::cli::process::{raise_open_files_limit, run_main, runtime, stop_signal};
@@ -58,7 +58,7 @@ struct Gateway {
 }
 
 /// The number of regions that the data directory has, or is to get. `None`: it is a single cluster.
-pub(super) fn count(settings: &RoleSettings) -> Result<Option<u64>, CliError> {
+pub(super) fn count(settings: &RoleSettings) -> Result<Option<u64>> {
     let data: PathBuf = settings.get("data")?;
     let recorded = fs::read_to_string(data.join(FILE)).ok().and_then(|text| text.trim().parse::<u64>().ok());
     let Some(count) = settings.find::<u64>(REGIONS.name)?.or(recorded) else { return Ok(None) };
@@ -75,7 +75,7 @@ pub(super) fn count(settings: &RoleSettings) -> Result<Option<u64>, CliError> {
     Ok(Some(count))
 }
 
-pub(super) fn run(settings: &RoleSettings, count: u64) -> Result<(), CliError> {
+pub(super) fn run(settings: &RoleSettings, count: u64) -> Result<()> {
     let data: PathBuf = settings.get("data")?;
     let _lock = claim::lock_directory(&data)?;
     let mut ports = Vec::new();
@@ -93,7 +93,7 @@ pub(super) fn run(settings: &RoleSettings, count: u64) -> Result<(), CliError> {
     run_main(supervise(&data, &regions))
 }
 
-async fn supervise(data: &Path, regions: &[Region]) -> Result<(), CliError> {
+async fn supervise(data: &Path, regions: &[Region]) -> Result<()> {
     let (switch, switches) = unbounded();
     let wan = Wan::new(regions, switch)?;
     let mut specs = Vec::new();
@@ -119,7 +119,7 @@ fn process_prefix(region: &str) -> String {
 
 impl Region {
     /// Adds its ports to those of the earlier regions.
-    fn read(common: &RoleSettings, index: u64, ports: &mut Vec<Port>) -> Result<Self, CliError> {
+    fn read(common: &RoleSettings, index: u64, ports: &mut Vec<Port>) -> Result<Self> {
         let name = format!("r{}", index + 1);
         let mut settings = common.clone();
         settings.set_from_command_line("data", format!("{}/{name}", common.get::<String>("data")?));
@@ -150,7 +150,7 @@ impl Region {
         }
     }
 
-    fn process_specs(&self, routes: &str) -> Result<Vec<ProcessSpec>, CliError> {
+    fn process_specs(&self, routes: &str) -> Result<Vec<ProcessSpec>> {
         let mut specs = self.cluster.process_specs()?;
         let program = specs[0].program.clone();
         for Gateway { principal, address } in &self.gateways {

@@ -5,7 +5,7 @@
 use super::Cluster;
 use super::formed::failure_at;
 use crate::cli::data_directory::has_store;
-use crate::cli::failure::{CliError, unless_missing};
+use crate::cli::failure::{CliError, Result, unless_missing};
 use crate::cli::host::stores::create_if_missing;
 use crate::credentials::write_secret;
 use mooseng_core::id::{ClusterId, ServerId};
@@ -16,7 +16,7 @@ use std::path::Path;
 const FILE: &str = "stores";
 
 impl Cluster {
-    pub(super) async fn provide_stores(&self, cluster: Option<ClusterId>) -> Result<(), CliError> {
+    pub(super) async fn provide_stores(&self, cluster: Option<ClusterId>) -> Result<()> {
         for (peers, role) in [(&self.voters, Role::Metadata), (&self.chunks, Role::Chunks)] {
             for peer in peers {
                 provide(&self.data, cluster, peer.server, role).await?;
@@ -26,12 +26,7 @@ impl Cluster {
     }
 }
 
-async fn provide(
-    data: &Path,
-    cluster: Option<ClusterId>,
-    server: ServerId,
-    role: Role,
-) -> Result<(), CliError> {
+async fn provide(data: &Path, cluster: Option<ClusterId>, server: ServerId, role: Role) -> Result<()> {
     let name = format!("{}-{}", if role == Role::Metadata { "meta" } else { "chunk" }, server.0);
     let directory = data.join(&name);
     let file = data.join(FILE);

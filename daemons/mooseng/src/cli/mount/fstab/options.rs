@@ -1,6 +1,6 @@
 //! Sorts the options of mount(8) into those for the kernel, those for `mooseng mount`, and those without effect.
 
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::mount::SECTION;
 use crate::settings::{FromText, SWITCH, SettingKey};
 use mooseng_core::env::Address;
@@ -42,7 +42,7 @@ pub(super) fn keys() -> impl Iterator<Item = &'static SettingKey> {
 
 impl FstabOptions {
     /// If two options conflict, the later one wins. `sloppy` ignores unknown ones.
-    pub(super) fn read<'a>(options: impl Iterator<Item = &'a str>, sloppy: bool) -> Result<Self, CliError> {
+    pub(super) fn read<'a>(options: impl Iterator<Item = &'a str>, sloppy: bool) -> Result<Self> {
         let (mut read, mut unknown) = (Self::default(), Vec::new());
         let mut options = options.filter(|option| !option.is_empty()).peekable();
         while let Some(option) = options.next() {

@@ -3,7 +3,7 @@
 
 use super::relay::{self, Direction};
 use super::{Region, process_prefix};
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::up::credentials::{connect_to_own, socket_address};
 use crate::cli::up::supervisor::Switch;
 use crate::cli::wan::{LinkState, LocalRegion, WanCommand, WanState};
@@ -27,7 +27,7 @@ const ROUND_TRIP_MAX: Duration = Duration::from_secs(60);
 const FAILURE_PAUSE: Duration = Duration::from_millis(1);
 
 /// Sends a command to the `mooseng up` that serves one of these addresses.
-pub(in crate::cli) fn ask_wan(servers: &[Address], command: &WanCommand) -> Result<WanState, CliError> {
+pub(in crate::cli) fn ask_wan(servers: &[Address], command: &WanCommand) -> Result<WanState> {
     let Some(mut stream) =
         servers.iter().find_map(|server| connect_to_own(&socket_address("wan", server).ok()?))
     else {
@@ -45,7 +45,7 @@ pub(in crate::cli) fn ask_wan(servers: &[Address], command: &WanCommand) -> Resu
 }
 
 /// The metadata servers of a region of that `mooseng up`.
-pub(in crate::cli) fn find_region(servers: &[Address], name: &str) -> Result<Vec<Address>, CliError> {
+pub(in crate::cli) fn find_region(servers: &[Address], name: &str) -> Result<Vec<Address>> {
     let regions = ask_wan(servers, &WanCommand::Ls)?.regions;
     let index = position(&regions, name).map_err(CliError::Usage)?;
     Ok(regions[index].servers.iter().map(|server| Address::new(server.as_str())).collect())
@@ -71,7 +71,7 @@ pub(super) struct Wan {
 }
 
 impl Wan {
-    pub(super) fn new(regions: &[Region], switches: UnboundedSender<Switch>) -> Result<Self, CliError> {
+    pub(super) fn new(regions: &[Region], switches: UnboundedSender<Switch>) -> Result<Self> {
         let mut wan =
             Self { regions: Vec::new(), directions: BTreeMap::new(), listeners: Vec::new(), switches };
         for region in regions {

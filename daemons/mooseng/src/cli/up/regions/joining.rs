@@ -2,7 +2,7 @@
 
 use super::Region;
 use crate::cli::credential;
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Result};
 use crate::cli::output::announce;
 use crate::cli::up::formed::failure_at;
 use crate::cli::up::{MOUNT_POLL_INTERVAL, chunk_servers, console, credentials, user};
@@ -59,7 +59,7 @@ pub(super) async fn report(data: &Path, regions: &[Region]) {
 }
 
 /// Returns a closed session of each region.
-async fn set_up(data: &Path, regions: &[Region]) -> Result<Vec<Namespace>, CliError> {
+async fn set_up(data: &Path, regions: &[Region]) -> Result<Vec<Namespace>> {
     let sessions = try_join_all(regions.iter().map(open)).await?;
     let marker = data.join(JOINED);
     let result = if marker.exists() { Ok(()) } else { federate(regions, &sessions).await };
@@ -71,7 +71,7 @@ async fn set_up(data: &Path, regions: &[Region]) -> Result<Vec<Namespace>, CliEr
     Ok(sessions)
 }
 
-async fn open(region: &Region) -> Result<Namespace, CliError> {
+async fn open(region: &Region) -> Result<Namespace> {
     let cluster = &region.cluster;
     let env = RealEnv::without_disk()?;
     credential::adopt(&env, &credentials::path(&cluster.data, &credentials::operator()))?;
@@ -85,7 +85,7 @@ async fn open(region: &Region) -> Result<Namespace, CliError> {
 }
 
 /// Each step can be repeated.
-async fn federate(regions: &[Region], sessions: &[Namespace]) -> Result<(), CliError> {
+async fn federate(regions: &[Region], sessions: &[Namespace]) -> Result<()> {
     let all = Vec::from_iter(sessions.iter().cloned().map(RegionSession::new));
     let first = &all[0];
     if first.operator.federation().await.map_err(failed)?.table.is_none() {
