@@ -1,7 +1,7 @@
 //! Acknowledgements, the horizon, and the limits of the backlog.
 
 use crate::member::Member;
-use crate::require;
+use crate::{Result, require};
 use mooseng_core::plant;
 use mooseng_core::time::Stamp;
 use mooseng_volume::{Change, ChangeId, Lag, MemberId, Mode, Records, RecordsMut, Vector, VolumeError};
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 impl Member {
     /// An acknowledgement counts only if all that it names is merged. Else it could overtake its maker's changes.
-    pub(crate) fn acknowledge(&mut self, vectors: &BTreeMap<MemberId, Vector>) -> Result<(), VolumeError> {
+    pub(crate) fn acknowledge(&mut self, vectors: &BTreeMap<MemberId, Vector>) -> Result<()> {
         require(self.phase.takes_part(), VolumeError::Busy)?;
         for (id, vector) in vectors {
             if let Some(enrolled) = self.roster.members.get_mut(id)

@@ -8,6 +8,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+use crate::Result;
 use crate::refuse_unless as require;
 use mooseng_core::id::RegionId;
 use mooseng_core::identity::Certificate;
@@ -25,11 +26,7 @@ const TOKENS_MAX: usize = 256;
 const ADVANCE_MAX: u64 = 1 << 24;
 
 /// Executes a command, which may be a repetition. An error changes nothing.
-pub fn apply(
-    current: &mut Federation,
-    time: WallTime,
-    command: &FederationCommand,
-) -> Result<(), VolumeError> {
+pub fn apply(current: &mut Federation, time: WallTime, command: &FederationCommand) -> Result<()> {
     let mut next = current.clone();
     let federation = &mut next;
     match command {
@@ -79,12 +76,12 @@ pub fn apply(
     Ok(())
 }
 
-fn table_of(federation: &mut Federation) -> Result<&mut FederationTable, VolumeError> {
+fn table_of(federation: &mut Federation) -> Result<&mut FederationTable> {
     let remedy = "this cluster is no region yet; run `mooseng region init` or `mooseng region join`";
     federation.table.as_mut().ok_or_else(|| VolumeError::Refused(remedy.to_owned()))
 }
 
-fn known_of(federation: &mut Federation, region: RegionId) -> Result<&mut KnownRegion, VolumeError> {
+fn known_of(federation: &mut Federation, region: RegionId) -> Result<&mut KnownRegion> {
     federation.known.get_mut(&region).ok_or_else(|| VolumeError::Refused(NO_PEER.to_owned()))
 }
 
@@ -92,7 +89,7 @@ fn entry_of(federation: &Federation, region: RegionId) -> Option<&RegionEntry> {
     federation.table.as_ref()?.regions.get(&region)
 }
 
-fn init(federation: &mut Federation, name: &str, contact: &Contact) -> Result<(), VolumeError> {
+fn init(federation: &mut Federation, name: &str, contact: &Contact) -> Result<()> {
     if let Some(own) = entry_of(federation, federation.region) {
         return require(own.name == name, &format!("this cluster is the region {} already", own.name));
     }
@@ -108,7 +105,7 @@ fn init(federation: &mut Federation, name: &str, contact: &Contact) -> Result<()
     Ok(())
 }
 
-fn join(federation: &mut Federation, region: RegionId, table: &FederationTable) -> Result<(), VolumeError> {
+fn join(federation: &mut Federation, region: RegionId, table: &FederationTable) -> Result<()> {
     table::check(table)?;
     require(table.regions.contains_key(&region), "the table lacks this region")?;
     if federation.region == region && entry_of(federation, region) == table.regions.get(&region) {
@@ -122,7 +119,7 @@ fn join(federation: &mut Federation, region: RegionId, table: &FederationTable) 
     Ok(())
 }
 
-fn edit(federation: &mut Federation, change: &TableEdit) -> Result<(), VolumeError> {
+fn edit(federation: &mut Federation, change: &TableEdit) -> Result<()> {
     let before = table_of(federation)?.clone();
     if before.position.epoch.home != federation.region {
         return Err(VolumeError::NotHome);
@@ -141,7 +138,7 @@ fn edit(federation: &mut Federation, change: &TableEdit) -> Result<(), VolumeErr
     Ok(())
 }
 
-fn adopt(federation: &mut Federation, offered: &FederationTable) -> Result<(), VolumeError> {
+fn adopt(federation: &mut Federation, offered: &FederationTable) -> Result<()> {
     table::check(offered)?;
     let current = table_of(federation)?.clone();
     if offered.position <= current.position {
@@ -170,7 +167,7 @@ fn adopt(federation: &mut Federation, offered: &FederationTable) -> Result<(), V
 }
 
 /// Concerns only this region, because no region can prove to a third one what its operator has decided.
-fn remove(federation: &mut Federation, region: RegionId) -> Result<(), VolumeError> {
+fn remove(federation: &mut Federation, region: RegionId) -> Result<()> {
     let mut table = table_of(federation)?.clone();
     require(region != federation.region && table.regions.contains_key(&region), NO_PEER)?;
     table.regions.entry(region).and_modify(|entry| entry.is_removed = true);
@@ -237,7 +234,7 @@ fn announce(
     region: RegionId,
     contact: &Contact,
     trusts: &[Certificate],
-) -> Result<(), VolumeError> {
+) -> Result<()> {
     require(!has_taken_authority(federation, Some(region), contact), TAKEN)?;
     require(trusts.len() <= AUTHORITIES_MAX, "too many CAs")?;
     table::check_authorities(trusts)?;
@@ -254,7 +251,7 @@ fn announce(
 }
 
 /// A gateway replaces the one that had its addresses.
-fn add_gateway(federation: &mut Federation, entry: &GatewayEntry) -> Result<(), VolumeError> {
+fn add_gateway(federation: &mut Federation, entry: &GatewayEntry) -> Result<()> {
     table::check_name(&entry.name)?;
     table::check_address(&entry.local)?;
     table::check_address(&entry.public)?;

@@ -4,7 +4,7 @@
 
 use crate::log::COUNT_MAX;
 use crate::member::Member;
-use crate::{check, refuse_unless, require};
+use crate::{Result, check, refuse_unless, require};
 use mooseng_core::id::RegionId;
 use mooseng_core::time::WallTime;
 use mooseng_core::{fields, plant};
@@ -43,7 +43,7 @@ impl Member {
         epoch >= self.promised || (has_only_voted && epoch.number == self.promised.number)
     }
 
-    pub(crate) fn follow(&mut self, epoch: Epoch) -> Result<(), VolumeError> {
+    pub(crate) fn follow(&mut self, epoch: Epoch) -> Result<()> {
         require(
             self.mode != Mode::Convergent && epoch.number < COUNT_MAX && self.may_follow(epoch),
             VolumeError::NotHome,
@@ -52,7 +52,7 @@ impl Member {
         Ok(())
     }
 
-    pub(crate) fn check_epoch(&self, change: &Change) -> Result<(), VolumeError> {
+    pub(crate) fn check_epoch(&self, change: &Change) -> Result<()> {
         let is_in_order = if change.effects.contains(&Effect::Control(Control::Takeover)) {
             change.epoch > self.position.epoch && change.epoch.number <= self.promised.number
         } else {
@@ -81,7 +81,7 @@ impl Member {
         }
     }
 
-    pub(crate) fn vote(&mut self, ballot: &Ballot) -> Result<(), VolumeError> {
+    pub(crate) fn vote(&mut self, ballot: &Ballot) -> Result<()> {
         let epoch = ballot.epoch;
         refuse_unless(self.mode == Mode::Strong && !self.is_cache(), "this member has no vote")?;
         let own = self
@@ -112,7 +112,7 @@ impl Member {
         time: WallTime,
         epoch: Epoch,
         removed: &BTreeSet<MemberId>,
-    ) -> Result<(), VolumeError> {
+    ) -> Result<()> {
         require(epoch.home == self.region, VolumeError::NotHome)?;
         refuse_unless(!self.is_cache(), "a cache lacks data; promote a full member")?;
         if self.mode == Mode::Convergent {
@@ -138,12 +138,7 @@ impl Member {
     }
 
     /// Makes a restored state the source for all. Its old id has made changes that it lacks.
-    fn start_alone(
-        &mut self,
-        records: &mut dyn RecordsMut,
-        time: WallTime,
-        id: MemberId,
-    ) -> Result<(), VolumeError> {
+    fn start_alone(&mut self, records: &mut dyn RecordsMut, time: WallTime, id: MemberId) -> Result<()> {
         if id == self.id && self.phase == Phase::Active {
             return Ok(());
         }
@@ -203,7 +198,7 @@ impl Member {
     }
 
     /// Voters change one at a time, so that any two majorities overlap.
-    pub(crate) fn check_voters_may_change(&self) -> Result<(), VolumeError> {
+    pub(crate) fn check_voters_may_change(&self) -> Result<()> {
         require(
             self.mode != Mode::Strong || self.is_logged_as_safe(self.term.voters_changed),
             VolumeError::Busy,

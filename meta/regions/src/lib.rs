@@ -16,10 +16,12 @@ pub use member::Member;
 
 use mooseng_volume::{VolumeError, malformed, require as check};
 
-fn require(condition: bool, error: VolumeError) -> Result<(), VolumeError> {
+type Result<T, E = VolumeError> = std::result::Result<T, E>;
+
+fn require(condition: bool, error: VolumeError) -> Result<()> {
     if condition { Ok(()) } else { Err(error) }
 }
 
-fn refuse_unless(condition: bool, reason: &str) -> Result<(), VolumeError> {
+fn refuse_unless(condition: bool, reason: &str) -> Result<()> {
     if condition { Ok(()) } else { Err(VolumeError::Refused(reason.to_owned())) }
 }

@@ -1,7 +1,7 @@
 //! The change log: for each maker, its changes above the horizon. It is read in stamp order, which is causal.
 
 use crate::member::Member;
-use crate::{check, malformed, refuse_unless, require};
+use crate::{Result, check, malformed, refuse_unless, require};
 use mooseng_core::codec::Field;
 use mooseng_core::level::Level;
 use mooseng_core::time::{HybridClock, Stamp, WallTime};
@@ -195,7 +195,7 @@ impl Member {
     }
 
     /// Checks the sender of a batch, and follows its epoch.
-    pub fn admit(&mut self, batch: &Batch) -> Result<(), VolumeError> {
+    pub fn admit(&mut self, batch: &Batch) -> Result<()> {
         require(self.phase.takes_part(), VolumeError::Busy)?;
         // A later home may have added the sender again.
         let is_judged = self.mode == Mode::Convergent || batch.epoch == self.position.epoch;
@@ -216,7 +216,7 @@ impl Member {
         if plant!("merge-from-deposed-home", false, !self.is_home()) { Ok(()) } else { followed }
     }
 
-    pub fn judge(&self, records: &dyn Records, change: &Change) -> Result<Verdict, VolumeError> {
+    pub fn judge(&self, records: &dyn Records, change: &Change) -> Result<Verdict> {
         let id = change.id;
         check((id.member == MemberId::HOME) == (self.mode != Mode::Convergent), "the maker of a change")?;
         if self.vector.has(id) {
@@ -285,12 +285,7 @@ impl Member {
     }
 
     /// The next batch for a member that has, or is about to get, the changes up to `after`.
-    pub fn changes(
-        &self,
-        records: &dyn Records,
-        puller: &Progress,
-        after: &Vector,
-    ) -> Result<Batch, VolumeError> {
+    pub fn changes(&self, records: &dyn Records, puller: &Progress, after: &Vector) -> Result<Batch> {
         self.check_puller(records, puller)?;
         let mut start = after.clone();
         start.join(&puller.vector);
@@ -310,7 +305,7 @@ impl Member {
     }
 
     /// `NotMember` and `Diverged` make the puller resync, so a member that is merely behind gives neither.
-    fn check_puller(&self, records: &dyn Records, puller: &Progress) -> Result<(), VolumeError> {
+    fn check_puller(&self, records: &dyn Records, puller: &Progress) -> Result<()> {
         require(puller.volume == self.volume, VolumeError::Unknown)?;
         require(self.phase.takes_part(), VolumeError::Busy)?;
         require(puller.position.epoch <= self.position.epoch, VolumeError::NotHome)?;
@@ -336,6 +331,6 @@ impl Member {
     }
 }
 
-fn require_same_history(is_same: bool) -> Result<(), VolumeError> {
+fn require_same_history(is_same: bool) -> Result<()> {
     require(plant!("tail-kept", is_same, true), VolumeError::Diverged)
 }

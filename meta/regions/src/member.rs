@@ -3,7 +3,7 @@
 use crate::home::Term;
 use crate::log::{COUNT_MAX, Log};
 use crate::roster::{Roster, is_region_name};
-use crate::{check, malformed, refuse_unless, require};
+use crate::{Result, check, malformed, refuse_unless, require};
 use bytes::Bytes;
 use mooseng_core::codec::Field;
 use mooseng_core::fields;
@@ -111,7 +111,7 @@ impl Member {
         records: &mut dyn RecordsMut,
         time: WallTime,
         command: &MemberCommand,
-    ) -> Result<(), VolumeError> {
+    ) -> Result<()> {
         match command {
             MemberCommand::Control(control) => self.control(records, time, control),
             MemberCommand::Enter { member, peer, replaces } => {
@@ -144,7 +144,7 @@ impl Member {
         }
     }
 
-    fn begin_resync(&mut self, time: WallTime) -> Result<(), VolumeError> {
+    fn begin_resync(&mut self, time: WallTime) -> Result<()> {
         self.set_phase(&Phase::Joining)?;
         if self.resyncs == 0 {
             self.first_resync_at = time;
@@ -160,7 +160,7 @@ impl Member {
             && time.0.saturating_sub(self.first_resync_at.0) >= RESYNC_NANOS_MAX
     }
 
-    fn set_phase(&mut self, phase: &Phase) -> Result<(), VolumeError> {
+    fn set_phase(&mut self, phase: &Phase) -> Result<()> {
         let is_writing_home = self.mode != Mode::Convergent && self.makes_changes();
         let is_allowed = match (&self.phase, phase) {
             (old, new) if old == new => true,
@@ -191,7 +191,7 @@ impl Member {
     }
 
     /// Takes the state of the source of an image. Phase, limits and vote stay its own.
-    pub fn adopt(&mut self, shared: &[u8], id: MemberId) -> Result<(), VolumeError> {
+    pub fn adopt(&mut self, shared: &[u8], id: MemberId) -> Result<()> {
         let source = Self::from_bytes(shared).map_err(malformed)?;
         check(source.volume == self.volume && source.mode == self.mode, "the volume of an image")?;
         check(source.region_names.values().all(|name| is_region_name(name)), "the name of a region")?;
@@ -210,7 +210,7 @@ impl Member {
     }
 
     /// Returns to what [`Self::shared`] gave before a resync.
-    pub fn revert(&mut self, shared: &[u8]) -> Result<(), VolumeError> {
+    pub fn revert(&mut self, shared: &[u8]) -> Result<()> {
         self.take_history(Self::from_bytes(shared).map_err(malformed)?);
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! The members of a volume, and the changes that alter them or their settings.
 
 use crate::member::Member;
-use crate::{check, refuse_unless, require};
+use crate::{Result, check, refuse_unless, require};
 use mooseng_core::fields;
 use mooseng_core::id::RegionId;
 use mooseng_core::identity::{Principal, Role};
@@ -88,7 +88,7 @@ impl Member {
         records: &mut dyn RecordsMut,
         time: WallTime,
         control: &Control,
-    ) -> Result<(), VolumeError> {
+    ) -> Result<()> {
         if matches!(control, Control::HandOver { successor } if self.term.successor == Some(*successor)) {
             return Ok(());
         }
@@ -126,7 +126,7 @@ impl Member {
         member: MemberId,
         peer: &Peer,
         replaces: Option<MemberId>,
-    ) -> Result<(), VolumeError> {
+    ) -> Result<()> {
         let is_expected = |id: MemberId| id == member || Some(id) == replaces;
         let is_current =
             self.roster.peers().all(|(id, other)| other.region != peer.region || is_expected(id));
@@ -134,7 +134,7 @@ impl Member {
         self.control(records, time, &Control::Add { member, peer: peer.clone() })
     }
 
-    fn check_add(&self, id: MemberId, peer: &Peer) -> Result<(), VolumeError> {
+    fn check_add(&self, id: MemberId, peer: &Peer) -> Result<()> {
         refuse_unless(
             self.settings.invited.contains(&peer.region),
             "the region is not invited; see `mooseng volume set`",
@@ -161,7 +161,7 @@ impl Member {
         id != MemberId::HOME && is_unused && keeps_name && is_region_name(&peer.region_name)
     }
 
-    fn check_remove(&self, id: MemberId) -> Result<(), VolumeError> {
+    fn check_remove(&self, id: MemberId) -> Result<()> {
         let is_home = self.mode != Mode::Convergent && id == self.id;
         refuse_unless(!is_home, "this region is the home; run `mooseng volume promote` in another")?;
         let keeps_data = self.roster.voters().any(|(other, _)| other != id);
@@ -173,14 +173,14 @@ impl Member {
         Ok(())
     }
 
-    fn check_settings(&self, settings: &Settings) -> Result<(), VolumeError> {
+    fn check_settings(&self, settings: &Settings) -> Result<()> {
         refuse_unless(settings.level >= self.settings.level, "level: it cannot fall")?;
         refuse_unless(settings.backlog_bytes_max > 0, "backlog: it must be above 0")?;
         refuse_unless(settings.failover_after_ms > 0, "failover time: it must be above 0")
     }
 
     /// Checks the effects of another member's change that concern no file.
-    pub(crate) fn check_controls(&self, change: &Change) -> Result<(), VolumeError> {
+    pub(crate) fn check_controls(&self, change: &Change) -> Result<()> {
         change.effects.iter().try_for_each(|effect| match effect {
             Effect::Control(Control::Add { member, peer }) => {
                 check(self.is_valid_add(*member, peer), "a new member")

@@ -1,5 +1,6 @@
 //! Edits and limits of the federation table.
 
+use crate::Result;
 use crate::refuse_unless as require;
 use mooseng_core::codec::Field;
 use mooseng_core::env::Address;
@@ -16,7 +17,7 @@ const CONTACT_BYTES_MAX: usize = 64 << 10;
 /// A table must fit in one log entry.
 const TABLE_BYTES_MAX: usize = 384 << 10;
 
-pub(super) fn edit(table: &mut FederationTable, edit: &TableEdit) -> Result<(), VolumeError> {
+pub(super) fn edit(table: &mut FederationTable, edit: &TableEdit) -> Result<()> {
     match edit {
         TableEdit::AddRegion { name, contact } => add_region(table, name, contact)?,
         TableEdit::PutVolume(entry) => put_volume(table, entry)?,
@@ -27,7 +28,7 @@ pub(super) fn edit(table: &mut FederationTable, edit: &TableEdit) -> Result<(), 
     Ok(())
 }
 
-fn add_region(table: &mut FederationTable, name: &str, contact: &Contact) -> Result<(), VolumeError> {
+fn add_region(table: &mut FederationTable, name: &str, contact: &Contact) -> Result<()> {
     if let Some(entry) = table.regions.values().find(|entry| !entry.is_removed && entry.name == name) {
         return require(
             share_authority(&entry.contact, contact),
@@ -43,7 +44,7 @@ fn add_region(table: &mut FederationTable, name: &str, contact: &Contact) -> Res
     Ok(())
 }
 
-fn put_volume(table: &mut FederationTable, entry: &VolumeEntry) -> Result<(), VolumeError> {
+fn put_volume(table: &mut FederationTable, entry: &VolumeEntry) -> Result<()> {
     let exists = |region: &RegionId| table.regions.contains_key(region);
     require(entry.regions.iter().all(exists), "regions: one is unknown; see `mooseng region ls`")?;
     if let Some(old) = table.volumes.values_mut().find(|old| old.nonce == entry.nonce) {
@@ -71,7 +72,7 @@ pub(super) fn share_authority(one: &Contact, other: &Contact) -> bool {
     one.authorities.iter().any(|authority| other.authorities.contains(authority))
 }
 
-pub(super) fn check(table: &FederationTable) -> Result<(), VolumeError> {
+pub(super) fn check(table: &FederationTable) -> Result<()> {
     let position = table.position;
     require(position.number.max(position.epoch.number) < 1 << 62, "the table's position is too high")?;
     require(table.regions.contains_key(&position.epoch.home), "the table lacks its home")?;
@@ -83,30 +84,30 @@ pub(super) fn check(table: &FederationTable) -> Result<(), VolumeError> {
     table.volumes.values().try_for_each(|entry| check_path(&entry.path))
 }
 
-fn check_path(path: &str) -> Result<(), VolumeError> {
+fn check_path(path: &str) -> Result<()> {
     let is_name = |name: &str| !matches!(name, "" | "." | "..") && name.len() <= NAME_BYTES_MAX;
     let is_plain = path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_name));
     require(is_plain && !path.contains(char::is_control), "path: must begin at the root, like /shared")
 }
 
-pub(super) fn check_name(name: &str) -> Result<(), VolumeError> {
+pub(super) fn check_name(name: &str) -> Result<()> {
     Principal::new(Role::Region, name).map(drop).map_err(|error| VolumeError::Refused(error.0))
 }
 
-pub(super) fn check_address(address: &Address) -> Result<(), VolumeError> {
+pub(super) fn check_address(address: &Address) -> Result<()> {
     let text = address.as_str();
     let is_plain = text.len() <= ADDRESS_BYTES_MAX && text.bytes().all(|byte| byte.is_ascii_graphic());
     require(is_plain, "address: must be HOST:PORT")
 }
 
-pub(super) fn check_authorities(authorities: &[Certificate]) -> Result<(), VolumeError> {
+pub(super) fn check_authorities(authorities: &[Certificate]) -> Result<()> {
     require(
         authorities.iter().all(|one| one.0.len() <= AUTHORITY_BYTES_MAX),
         "a CA's certificate exceeds 8 KiB",
     )
 }
 
-pub(super) fn check_contact(contact: &Contact) -> Result<(), VolumeError> {
+pub(super) fn check_contact(contact: &Contact) -> Result<()> {
     let fits = contact.authorities.len() <= AUTHORITIES_MAX
         && contact.gateways.len() <= GATEWAYS_MAX
         && contact.to_bytes().len() <= CONTACT_BYTES_MAX;
