@@ -76,6 +76,8 @@ use queue::Step;
 use records::Number;
 use std::collections::VecDeque;
 
+type Result<T, E = mooseng_volume::VolumeError> = std::result::Result<T, E>;
+
 subject! {
     /// The volumes, and the federation of regions that share them.
     pub struct Volumes {

@@ -1,13 +1,13 @@
 //! What every member does for a change besides editing the tree, whether it has made or merged it.
 
-use super::Volume;
 use super::records::Table;
+use super::{Result, Volume};
 use crate::Inode;
 use mooseng_core::id::InodeId;
 use mooseng_core::limit;
 use mooseng_meta_merge::{Context, PASS_WORK_MAX};
 use mooseng_meta_regions::Member;
-use mooseng_volume::{Change, Control, Effect, Mode, Origin, VolumeError};
+use mooseng_volume::{Change, Control, Effect, Mode, Origin};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -75,7 +75,7 @@ impl Volume<'_> {
         member: &mut Member,
         effects: Vec<Effect>,
         origin: Option<Origin>,
-    ) -> Result<BTreeSet<InodeId>, VolumeError> {
+    ) -> Result<BTreeSet<InodeId>> {
         let time = self.time;
         let change = member.make(self, time, effects, origin);
         let edits = mooseng_meta_merge::record(self, &context(member), &change)?.edits;
@@ -94,7 +94,7 @@ impl Volume<'_> {
     }
 
     /// Call this after the change's edits.
-    pub(super) fn finish_change(&mut self, member: &Member, change: Change) -> Result<(), VolumeError> {
+    pub(super) fn finish_change(&mut self, member: &Member, change: Change) -> Result<()> {
         for effect in &change.effects {
             self.apply_effect(member, &change, effect)?;
             self.track_late_create(change.id, effect);
@@ -118,7 +118,7 @@ impl Volume<'_> {
         Ok(())
     }
 
-    fn apply_effect(&mut self, member: &Member, change: &Change, effect: &Effect) -> Result<(), VolumeError> {
+    fn apply_effect(&mut self, member: &Member, change: &Change, effect: &Effect) -> Result<()> {
         match effect {
             Effect::Create { inode, .. }
                 if self.view().inode(*inode).is_ok_and(|record| record.links == 0) =>

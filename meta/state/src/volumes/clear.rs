@@ -3,7 +3,7 @@
 use super::queue::Step;
 use super::records::{Number, SHARED_TABLES, Table};
 use super::space::{ALL_BYTES, Space};
-use super::{View, Volume, is_root, is_unplaced, malformed};
+use super::{Result, View, Volume, is_root, is_unplaced, malformed};
 use crate::{data, fields};
 use bytes::Bytes;
 use mooseng_core::class::FileClass;
@@ -11,9 +11,7 @@ use mooseng_core::history::Retention;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{FileKind, InodeFlags, NAME_BYTES_MAX, QuotaLimits, TARGET_BYTES_MAX};
 use mooseng_core::time::WallTime;
-use mooseng_volume::{
-    Conflict, ConflictKind, ListedConflict, Node, Place, TreeEdit, Version, VolumeError, VolumeStore,
-};
+use mooseng_volume::{Conflict, ConflictKind, ListedConflict, Node, Place, TreeEdit, Version, VolumeStore};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Purpose {
@@ -101,7 +99,7 @@ impl Volume<'_> {
     }
 
     /// Returns the steps that take its place.
-    pub(super) fn clear(&mut self, purpose: Purpose, step: ClearStep) -> Result<Vec<Step>, VolumeError> {
+    pub(super) fn clear(&mut self, purpose: Purpose, step: ClearStep) -> Result<Vec<Step>> {
         let mut steps = Vec::new();
         let next = match &step {
             ClearStep::Names { directory, path } => {
@@ -167,7 +165,7 @@ impl Volume<'_> {
         place: Place,
         inode: InodeId,
         path: Bytes,
-    ) -> Result<Option<Step>, VolumeError> {
+    ) -> Result<Option<Step>> {
         if !self.state.namespace.is_empty_directory(inode) {
             return Ok(Some(Step::Clear { purpose, step: ClearStep::Names { directory: inode, path } }));
         }
@@ -190,12 +188,7 @@ impl Volume<'_> {
     }
 
     /// Creates an empty orphan that stays, as a listed conflict, until an operator has copied it.
-    pub(super) fn save_file(
-        &mut self,
-        node: Node,
-        place: Place,
-        path: Bytes,
-    ) -> Result<InodeId, VolumeError> {
+    pub(super) fn save_file(&mut self, node: Node, place: Place, path: Bytes) -> Result<InodeId> {
         let inode = self.allocate().ok_or_else(|| malformed("no id is left"))?;
         self.apply_edits(&[TreeEdit::Create { inode, node }])?;
         let conflict = Conflict {

@@ -4,7 +4,7 @@ use super::change::edited_by;
 use super::forward::decode_op;
 use super::load::Piece;
 use super::records::Number;
-use super::{Volume, stop};
+use super::{Result, Volume, stop};
 use crate::command::Reply;
 use crate::{Inode, SliceState, State, data, fields};
 use mooseng_core::extent::SIZE_MAX;
@@ -112,7 +112,7 @@ pub(crate) fn apply(state: &mut State, time: WallTime, step: &VolumeStep) -> Rep
     Reply::Volume(result)
 }
 
-fn create(state: &mut State, time: WallTime, new: &NewMember) -> Result<(), VolumeError> {
+fn create(state: &mut State, time: WallTime, new: &NewMember) -> Result<()> {
     let root = new.volume.id.root();
     if state.is_locked(root) || state.namespace.inodes().contains(&root) {
         return Err(VolumeError::Busy);
@@ -198,7 +198,7 @@ impl Volume<'_> {
         command: &VolumeCommand,
         slices: &NewSlices,
         altered: &mut BTreeSet<InodeId>,
-    ) -> Result<(), VolumeError> {
+    ) -> Result<()> {
         match command {
             VolumeCommand::Create(new) if new.volume == member.volume && member.phase != Phase::Dropped => {}
             VolumeCommand::Create(_) => {
@@ -257,8 +257,8 @@ impl Volume<'_> {
     pub(super) fn atomically<T>(
         &mut self,
         member: &mut Member,
-        work: impl FnOnce(&mut Self, &mut Member) -> Result<T, VolumeError>,
-    ) -> Result<T, VolumeError> {
+        work: impl FnOnce(&mut Self, &mut Member) -> Result<T>,
+    ) -> Result<T> {
         let before = self.state.clone();
         let work_left = self.work_left;
         let mut changed = member.clone();
@@ -272,11 +272,7 @@ impl Volume<'_> {
         result
     }
 
-    fn execute_for_member(
-        &mut self,
-        member: &mut Member,
-        command: &MemberCommand,
-    ) -> Result<(), VolumeError> {
+    fn execute_for_member(&mut self, member: &mut Member, command: &MemberCommand) -> Result<()> {
         let activates = matches!(
             command,
             MemberCommand::TakeOver { .. } | MemberCommand::SetPhase(Phase::Active | Phase::Leaving)
@@ -317,7 +313,7 @@ impl Volume<'_> {
         Ok(())
     }
 
-    fn order_lock_drop(&mut self, member: &mut Member, region: RegionId) -> Result<(), VolumeError> {
+    fn order_lock_drop(&mut self, member: &mut Member, region: RegionId) -> Result<()> {
         if member.mode == Mode::Convergent || !member.makes_changes() {
             return Err(VolumeError::NotHome);
         }

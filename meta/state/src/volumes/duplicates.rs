@@ -1,7 +1,7 @@
 //! Two files with one name are no conflict if they are equal. A gateway compares their bytes, and this removes one.
 
 use super::change::context;
-use super::{View, Volume};
+use super::{Result, View, Volume};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::FileKind;
 use mooseng_meta_merge::{conflict_of, conflicts, describe, has_lost_against, needs_version, version};
@@ -66,7 +66,7 @@ impl Volume<'_> {
         &mut self,
         member: &mut Member,
         duplicate: Duplicate,
-    ) -> Result<BTreeSet<InodeId>, VolumeError> {
+    ) -> Result<BTreeSet<InodeId>> {
         if !member.makes_changes() {
             return Err(VolumeError::Busy);
         }

@@ -5,14 +5,14 @@
 use super::queue::Step;
 use super::records::{Number, Table};
 use super::trash::Removals;
-use super::{Volume, is_root, is_unplaced, malformed, require};
+use super::{Result, Volume, is_root, is_unplaced, malformed, require};
 use crate::deltas::{Delta, DeltaEdit};
 use crate::{EntryLookup, Inode, State, SymlinkTarget, hierarchy};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::FileKind;
 use mooseng_core::namespace::rules::links::NameChange;
 use mooseng_core::time::WallTime;
-use mooseng_volume::{Attribute, Node, Place, TreeEdit, VolumeError};
+use mooseng_volume::{Attribute, Node, Place, TreeEdit};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How far above the limit for programs an inode counts its own links. One operation cannot use up this margin.
@@ -42,7 +42,7 @@ type EditedInodes = BTreeMap<InodeId, Edited>;
 
 impl Volume<'_> {
     /// Returns the inodes that it has altered. After an error, the caller must roll back.
-    pub(super) fn apply_edits(&mut self, edits: &[TreeEdit]) -> Result<BTreeSet<InodeId>, VolumeError> {
+    pub(super) fn apply_edits(&mut self, edits: &[TreeEdit]) -> Result<BTreeSet<InodeId>> {
         let mut edited = EditedInodes::new();
         let mut removals = Removals::of(edits);
         self.state.begin_delta(|| Delta { time: self.time, ..Delta::default() });
@@ -59,7 +59,7 @@ impl Volume<'_> {
         Ok(edited.into_keys().collect())
     }
 
-    fn apply_edit(&mut self, edit: &TreeEdit, edited: &mut EditedInodes) -> Result<(), VolumeError> {
+    fn apply_edit(&mut self, edit: &TreeEdit, edited: &mut EditedInodes) -> Result<()> {
         match edit {
             TreeEdit::Create { inode, node } => {
                 self.create(*inode, node)?;
@@ -187,23 +187,19 @@ impl Volume<'_> {
     }
 
     /// Takes back what this region alone has done to an orphan.
-    fn share_again<'e>(
-        &mut self,
-        inode: InodeId,
-        edited: &'e mut EditedInodes,
-    ) -> Result<&'e mut Edited, VolumeError> {
+    fn share_again<'e>(&mut self, inode: InodeId, edited: &'e mut EditedInodes) -> Result<&'e mut Edited> {
         let edited = edited.entry(inode).or_default();
         edited.is_replaced |= self.restore_original(inode)?;
         Ok(edited)
     }
 
-    fn require_unused(&self, directory: InodeId) -> Result<(), VolumeError> {
+    fn require_unused(&self, directory: InodeId) -> Result<()> {
         let has_no_place = is_unplaced(directory, self.view().inode(directory)?) && !is_root(directory);
         let is_unused = has_no_place && self.state.namespace.is_empty_directory(directory);
         require(is_unused, "a directory still has a name or entries")
     }
 
-    fn finish_inode(&mut self, id: InodeId, edited: &Edited) -> Result<(), VolumeError> {
+    fn finish_inode(&mut self, id: InodeId, edited: &Edited) -> Result<()> {
         let changed = self.state.namespace.change_inode(&id, |record| {
             match edited.has_new_data || edited.is_replaced {
                 true => record.contents_changed(record.ctime),
@@ -227,7 +223,7 @@ impl Volume<'_> {
         Ok(())
     }
 
-    fn create(&mut self, id: InodeId, node: &Node) -> Result<(), VolumeError> {
+    fn create(&mut self, id: InodeId, node: &Node) -> Result<()> {
         let hidden = self.drop_from_trash(id, node.kind);
         let is_free = self.view().is_inside(id) && !self.state.namespace.inodes().contains(&id);
         require(is_free, "a new inode has an unusable id")?;
@@ -263,7 +259,7 @@ impl Volume<'_> {
         node.attributes.iter().try_for_each(|value| self.set_attribute(id, value))
     }
 
-    fn link(&mut self, id: InodeId, place: &Place, is_new: bool) -> Result<(), VolumeError> {
+    fn link(&mut self, id: InodeId, place: &Place, is_new: bool) -> Result<()> {
         let record = self.view().inode(id)?.clone();
         let parent = self.view().inode(place.directory)?.clone();
         require(parent.is_directory(), "a name in a file")?;
@@ -303,7 +299,7 @@ impl Volume<'_> {
         std::iter::successors(Some(directory), parent).any(|at| at == top)
     }
 
-    pub(super) fn unlink(&mut self, id: InodeId, place: &Place) -> Result<(), VolumeError> {
+    pub(super) fn unlink(&mut self, id: InodeId, place: &Place) -> Result<()> {
         let is_directory = self.view().inode(id)?.is_directory();
         let entry = self.state.find(place.directory, &place.name).ok();
         let Some((key, _)) = entry.filter(|(_, found)| *found == id && !is_root(id)) else {

@@ -11,7 +11,7 @@ use super::local::{Call, origin_of};
 use super::locks::session_key;
 use super::records::Table;
 use super::space::{gaps, in_a_row, span};
-use super::{Availability, View, Volume, malformed};
+use super::{Availability, Result, View, Volume, malformed};
 use crate::apply::ApplyContext;
 use crate::command::{CommandKind, Plan, Reply};
 use crate::sessions::{self, SessionRequest};
@@ -46,7 +46,7 @@ pub(super) fn encode_op(op: &Op) -> Bytes {
     proto::Op::from(op).encode_to_vec().into()
 }
 
-pub fn decode_op(bytes: &Bytes) -> Result<Op, VolumeError> {
+pub fn decode_op(bytes: &Bytes) -> Result<Op> {
     let wire = proto::Op::decode(bytes.clone()).map_err(|_| malformed("an operation does not decode"))?;
     Op::try_from(wire).map_err(|error| VolumeError::Malformed(error.to_string()))
 }
@@ -324,7 +324,7 @@ impl Volume<'_> {
         epoch: Epoch,
         forwarded: &Forwarded,
         payload: Option<&[FileExtent]>,
-    ) -> Result<BTreeSet<InodeId>, VolumeError> {
+    ) -> Result<BTreeSet<InodeId>> {
         let RequestId { region, session, .. } = forwarded.request;
         self.admit_sender(member, epoch, forwarded)?;
         let local =
@@ -374,7 +374,7 @@ impl Volume<'_> {
         Ok(if outcome.is_ok() { altered } else { BTreeSet::new() })
     }
 
-    fn admit_sender(&self, member: &Member, epoch: Epoch, forwarded: &Forwarded) -> Result<(), VolumeError> {
+    fn admit_sender(&self, member: &Member, epoch: Epoch, forwarded: &Forwarded) -> Result<()> {
         let region = forwarded.request.region;
         if member.mode == Mode::Convergent || !member.makes_changes() || epoch != member.position.epoch {
             return Err(VolumeError::NotHome);

@@ -14,7 +14,7 @@ use super::records::{PartKey, SHARED_TABLES, Table};
 use super::space::Space;
 use super::unsent::History;
 use super::versions::{VersionRecord, byte_range};
-use super::{View, is_root, is_unplaced};
+use super::{Result, View, is_root, is_unplaced};
 use crate::{Field, State, fields};
 use bytes::Bytes;
 use mooseng_core::class::CHUNK_BYTES;
@@ -140,7 +140,7 @@ struct Walk {
 }
 
 impl VolumeImage {
-    pub fn new(state: &State, volume: VolumeId) -> Result<Self, VolumeError> {
+    pub fn new(state: &State, volume: VolumeId) -> Result<Self> {
         let member = state.volume_member(volume).ok_or(VolumeError::Unknown)?;
         let view = state.view(volume);
         if member.limits.cache_bytes_max.is_some() {

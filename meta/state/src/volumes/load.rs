@@ -6,7 +6,7 @@ use super::records::{Number, PART_BYTES, PartKey, RecordPart, SHARED_TABLES, Tab
 use super::space::{ALL_BYTES, Space};
 use super::unsent::History;
 use super::versions::bounds;
-use super::{View, Volume, malformed, require};
+use super::{Result, View, Volume, malformed, require};
 use crate::{Field, Reader};
 use bytes::Bytes;
 use mooseng_core::class::CHUNK_BYTES;
@@ -37,7 +37,7 @@ impl View<'_> {
 
 impl Volume<'_> {
     /// A member that is still `Joining` afterwards needs the piece again.
-    pub(super) fn load(&mut self, member: &mut Member, piece: &Piece<'_>) -> Result<(), VolumeError> {
+    pub(super) fn load(&mut self, member: &mut Member, piece: &Piece<'_>) -> Result<()> {
         let is_loaded = self.view().number(Number::Image) == piece.image;
         match member.phase {
             Phase::Joining if piece.number == 0 => {
@@ -103,7 +103,7 @@ impl Volume<'_> {
         self.begin_clearing(purpose);
     }
 
-    fn load_item(&mut self, member: &mut Member, piece: &Piece<'_>, item: Item) -> Result<(), VolumeError> {
+    fn load_item(&mut self, member: &mut Member, piece: &Piece<'_>, item: Item) -> Result<()> {
         let fetches = member.limits.cache_bytes_max.is_none();
         match item {
             Item::Part { key, bytes } => self.load_part(key, bytes)?,
@@ -134,12 +134,7 @@ impl Volume<'_> {
         Ok(())
     }
 
-    pub(super) fn load_file(
-        &mut self,
-        file: InodeId,
-        size: u64,
-        is_unnamed: bool,
-    ) -> Result<(), VolumeError> {
+    pub(super) fn load_file(&mut self, file: InodeId, size: u64, is_unnamed: bool) -> Result<()> {
         require(self.view().size_of(file)? == 0, "an image has a file twice")?;
         self.resize(file, size)?;
         if is_unnamed {
@@ -148,7 +143,7 @@ impl Volume<'_> {
         Ok(())
     }
 
-    pub(super) fn load_edits(&mut self, edits: &[TreeEdit]) -> Result<(), VolumeError> {
+    pub(super) fn load_edits(&mut self, edits: &[TreeEdit]) -> Result<()> {
         // The permissions are the first of the root's attributes.
         if let [TreeEdit::Set { inode, value: Attribute::Permissions { .. }, .. }] = edits[..]
             && inode == self.id.root()
@@ -161,7 +156,7 @@ impl Volume<'_> {
     }
 
     /// Each part but a value's first must follow a full one, or no removal would find it.
-    pub(super) fn load_part(&mut self, key: PartKey, bytes: Bytes) -> Result<(), VolumeError> {
+    pub(super) fn load_part(&mut self, key: PartKey, bytes: Bytes) -> Result<()> {
         let slot = self.id.slot();
         let parts = &mut self.state.volumes.volume_parts;
         let is_full = |number: u32| {
@@ -176,7 +171,7 @@ impl Volume<'_> {
         require(is_added, "an invalid record in an image")
     }
 
-    fn load_data(&mut self, space: Space, range: ByteRange, fetches: bool) -> Result<(), VolumeError> {
+    fn load_data(&mut self, space: Space, range: ByteRange, fetches: bool) -> Result<()> {
         let is_known = match space {
             Space::File(file) if self.view().is_unchanged(file) => return Ok(()),
             Space::File(file) => !self.view().has(Table::Saved, &[file.raw()]),

@@ -9,7 +9,7 @@ use super::locks::owner_of;
 use super::observe::Observation;
 use super::records::Table;
 use super::space::{Space, in_a_row};
-use super::{Availability, Volume, is_root, malformed, stop};
+use super::{Availability, Result, Volume, is_root, malformed, stop};
 use crate::apply::{ApplyContext, DataMode, execute};
 use crate::command::{Plan, Reply};
 use crate::sessions::{self, SessionRequest};
@@ -18,9 +18,7 @@ use crate::{COUNTER_MAX, Payer, SliceMark, State, data};
 use mooseng_core::id::{IdKind, InodeId, VolumeId};
 use mooseng_core::namespace::{Answer, ContentChange, FileExtent, Op, Outcome, Refusal, Shape, Subject};
 use mooseng_meta_regions::Member;
-use mooseng_volume::{
-    ByteRange, Effect, FileWrite, Forwarded, Mode, Origin, TreeEdit, VolumeError, VolumeStore,
-};
+use mooseng_volume::{ByteRange, Effect, FileWrite, Forwarded, Mode, Origin, TreeEdit, VolumeStore};
 use std::collections::BTreeSet;
 
 /// More ids than one operation takes.
@@ -236,7 +234,7 @@ impl Volume<'_> {
         &mut self,
         member: &mut Member,
         call: &Call<'_>,
-    ) -> Result<(Outcome, BTreeSet<InodeId>), VolumeError> {
+    ) -> Result<(Outcome, BTreeSet<InodeId>)> {
         let observation = Observation::new(self.view(), call.op);
         let size_before = call.op.inodes()[0]
             .and_then(|inode| self.state.namespace.inodes().get(&inode))
@@ -310,7 +308,7 @@ impl Volume<'_> {
     }
 
     /// Holds the payload of an operation that has succeeded, and queues its write.
-    fn write_data(&mut self, call: &Call<'_>, size_before: u64) -> Result<Option<FileWrite>, VolumeError> {
+    fn write_data(&mut self, call: &Call<'_>, size_before: u64) -> Result<Option<FileWrite>> {
         let Shape { subject: Subject::Contents(change), inodes: [Some(file), _], .. } = call.op.shape()
         else {
             return Ok(None);

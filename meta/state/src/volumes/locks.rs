@@ -7,14 +7,14 @@
 
 use super::forward::decode_op;
 use super::records::Table;
-use super::{View, Volume, malformed, require};
+use super::{Result, View, Volume, malformed, require};
 use crate::locks::records::LockKey;
 use crate::{SlotSet, State};
 use bytes::Bytes;
 use mooseng_core::id::{InodeId, RegionId, SessionId, VolumeId};
 use mooseng_core::limit;
 use mooseng_core::namespace::Op;
-use mooseng_volume::{Change, Position, VolumeError};
+use mooseng_volume::{Change, Position};
 use std::collections::BTreeSet;
 
 /// Above these bits, the session of another region's lock has that region's number plus 1.
@@ -68,23 +68,14 @@ impl View<'_> {
 
 impl Volume<'_> {
     /// The id under which a session of any region holds its locks here.
-    pub(super) fn local_session(
-        &self,
-        region: RegionId,
-        session: SessionId,
-    ) -> Result<SessionId, VolumeError> {
+    pub(super) fn local_session(&self, region: RegionId, session: SessionId) -> Result<SessionId> {
         require(!is_foreign(session), "the number of a session is too high")?;
         let prefix = if region == self.region { 0 } else { u64::from(region.get()) + 1 };
         Ok(SessionId(prefix << SESSION_BITS | session.0))
     }
 
     /// Repeats what the home has granted. Doing so twice changes nothing.
-    pub(super) fn apply_lock(
-        &mut self,
-        region: RegionId,
-        session: SessionId,
-        op: &Bytes,
-    ) -> Result<(), VolumeError> {
+    pub(super) fn apply_lock(&mut self, region: RegionId, session: SessionId, op: &Bytes) -> Result<()> {
         let session = self.local_session(region, session)?;
         let (inode, owner, range, lock) = match decode_op(op)? {
             Op::Lock { inode, lock } => (inode, lock.owner, lock.held.range, Some(lock)),
@@ -147,7 +138,7 @@ impl Volume<'_> {
         keys.iter().filter(|key| is_foreign(key.session)).for_each(|key| self.state.locks.remove(key));
     }
 
-    pub(super) fn end_session(&mut self, region: RegionId, session: SessionId) -> Result<(), VolumeError> {
+    pub(super) fn end_session(&mut self, region: RegionId, session: SessionId) -> Result<()> {
         let local = self.local_session(region, session)?;
         self.release_locks(|holder| holder == local);
         let key = session_key(region, session);

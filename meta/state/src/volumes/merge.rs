@@ -6,7 +6,7 @@ use super::command::NewSlices;
 use super::queue::Step;
 use super::records::Table;
 use super::space::{Space, span};
-use super::{Volume, require};
+use super::{Result, Volume, require};
 use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::extent::COMMIT_EXTENTS_MAX;
 use mooseng_core::id::InodeId;
@@ -23,12 +23,7 @@ pub(super) const LISTED_EDITS_MAX: usize = 256;
 const RANGES_MAX: usize = 2 * COMMIT_EXTENTS_MAX;
 
 impl Volume<'_> {
-    pub(super) fn hold_part(
-        &mut self,
-        member: &Member,
-        payload: &Payload,
-        slices: &NewSlices,
-    ) -> Result<(), VolumeError> {
+    pub(super) fn hold_part(&mut self, member: &Member, payload: &Payload, slices: &NewSlices) -> Result<()> {
         if !member.phase.takes_part() {
             return Err(VolumeError::Busy);
         }
@@ -39,7 +34,7 @@ impl Volume<'_> {
         if is_held { Ok(()) } else { Err(VolumeError::Busy) }
     }
 
-    fn hold_payload(&mut self, payload: &Payload, slices: &NewSlices) -> Result<(), VolumeError> {
+    fn hold_payload(&mut self, payload: &Payload, slices: &NewSlices) -> Result<()> {
         let key = [payload.version.raw()];
         if self.view().has(Table::Versions, &key) {
             return Ok(());
@@ -59,7 +54,7 @@ impl Volume<'_> {
         payloads: &[Payload],
         slices: &NewSlices,
         altered: &mut BTreeSet<InodeId>,
-    ) -> Result<(), VolumeError> {
+    ) -> Result<()> {
         member.admit(batch)?;
         let new = batch.changes.iter().filter(|change| !member.vector.has(change.id));
         let wanted = BTreeSet::from_iter(new.flat_map(|change| change.writes()).map(|write| write.version));
@@ -94,7 +89,7 @@ impl Volume<'_> {
         changes: &[Change],
         deferred: &BTreeSet<Version>,
         good: &mut usize,
-    ) -> Result<BTreeSet<InodeId>, VolumeError> {
+    ) -> Result<BTreeSet<InodeId>> {
         let mut altered = BTreeSet::new();
         let mut work = 0_u64;
         // Half of the work is kept for the last change, so that a batch of small writes leaves no queue.
@@ -153,7 +148,7 @@ impl Volume<'_> {
     }
 
     /// The merge began with the recall of all leases, and a volume that waits grants none.
-    pub(super) fn resume_merge(&mut self) -> Result<(), VolumeError> {
+    pub(super) fn resume_merge(&mut self) -> Result<()> {
         let mut member = self.state.volume_member(self.id).ok_or(VolumeError::Unknown)?;
         self.atomically(&mut member, |volume, member| {
             let merged = mooseng_meta_merge::resume(volume, &context(member))?;
@@ -170,7 +165,7 @@ impl Volume<'_> {
         member: &Member,
         change: &Change,
         deferred: &BTreeSet<Version>,
-    ) -> Result<bool, VolumeError> {
+    ) -> Result<bool> {
         let ranges = || change.writes().flat_map(|write| &write.ranges);
         let is_bounded = ranges().count() <= RANGES_MAX && ranges().all(|range| range.length <= CHUNK_BYTES);
         require(is_bounded, "a write is larger than any commit")?;

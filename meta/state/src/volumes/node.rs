@@ -1,12 +1,12 @@
 //! Converts between the records of an inode and the attributes that regions share.
 
-use super::{View, Volume, malformed, require};
+use super::{Result, View, Volume, malformed, require};
 use crate::{Inode, Xattr, XattrKey};
 use bytes::Bytes;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::rules::effects::MODE_MASK;
 use mooseng_core::namespace::{Acl, AclKind, FileKind, Name, XATTR_VALUE_BYTES_MAX, XattrName};
-use mooseng_volume::{Attribute, Node, Place, VolumeError, VolumeStore};
+use mooseng_volume::{Attribute, Node, Place, VolumeStore};
 
 impl<'a> View<'a> {
     /// The inodes of the tree and the orphans, in the order of their ids.
@@ -21,7 +21,7 @@ impl<'a> View<'a> {
             .filter(move |(id, _)| Some(*id) != after && self.is_inside(*id))
     }
 
-    pub(super) fn inode(self, id: InodeId) -> Result<&'a Inode, VolumeError> {
+    pub(super) fn inode(self, id: InodeId) -> Result<&'a Inode> {
         require(self.is_inside(id), "an inode outside the volume")?;
         // The trash is regional, so the rules must not see it.
         let record = self.state.namespace.inodes().get(&id).filter(|record| !record.is_hidden());
@@ -84,7 +84,7 @@ impl<'a> View<'a> {
 
 impl Volume<'_> {
     /// Changes no time by itself.
-    pub(super) fn set_attribute(&mut self, id: InodeId, value: &Attribute) -> Result<(), VolumeError> {
+    pub(super) fn set_attribute(&mut self, id: InodeId, value: &Attribute) -> Result<()> {
         let mut record = self.view().inode(id)?.clone();
         match value {
             Attribute::Permissions { uid, gid, mode, access_acl, default_acl } => {

@@ -10,7 +10,7 @@ use super::records::{Number, Table};
 use super::space::Space;
 use super::unsent::History;
 use super::versions::bounds;
-use super::{View, Volume};
+use super::{Result, View, Volume};
 use crate::fields;
 use bytes::Bytes;
 use mooseng_core::plant;
@@ -75,7 +75,7 @@ impl Volume<'_> {
         }
     }
 
-    pub(super) fn revert(&mut self, member: &mut Member) -> Result<(), VolumeError> {
+    pub(super) fn revert(&mut self, member: &mut Member) -> Result<()> {
         if member.phase.takes_part() {
             return Ok(());
         }
@@ -87,7 +87,7 @@ impl Volume<'_> {
     }
 
     /// Replaces all that the resync has loaded. An error changes nothing.
-    pub(super) fn rebuild_old_copy(&mut self, member: &mut Member) -> Result<(), VolumeError> {
+    pub(super) fn rebuild_old_copy(&mut self, member: &mut Member) -> Result<()> {
         let line = "this region has no whole copy of the volume; promote another one";
         let old = self.view().old_member().ok_or_else(|| VolumeError::Refused(line.into()))?;
         member.revert(&old.shared)?;
@@ -98,7 +98,7 @@ impl Volume<'_> {
     }
 
     /// Returns the steps that take its place.
-    pub(super) fn run_old_copy_step(&mut self, step: OldCopyStep) -> Result<Vec<Step>, VolumeError> {
+    pub(super) fn run_old_copy_step(&mut self, step: OldCopyStep) -> Result<Vec<Step>> {
         match step {
             OldCopyStep::Write { piece, cursors } => self.write_old_piece(piece, cursors),
             OldCopyStep::Rebuild { piece } => self.rebuild_old_piece(piece),
@@ -106,7 +106,7 @@ impl Volume<'_> {
         }
     }
 
-    fn write_old_piece(&mut self, piece: u64, mut cursors: Vec<Cursor>) -> Result<Vec<Step>, VolumeError> {
+    fn write_old_piece(&mut self, piece: u64, mut cursors: Vec<Cursor>) -> Result<Vec<Step>> {
         let member = self.state.volume_member(self.id).ok_or(VolumeError::Unknown)?;
         let (items, visits) = next_items(self.view(), member, &mut cursors);
         self.work_left = self.work_left.saturating_sub(visits);
@@ -126,7 +126,7 @@ impl Volume<'_> {
         Ok(steps)
     }
 
-    fn rebuild_old_piece(&mut self, piece: u64) -> Result<Vec<Step>, VolumeError> {
+    fn rebuild_old_piece(&mut self, piece: u64) -> Result<Vec<Step>> {
         let Some(items) = self.view().get::<Vec<Item>>(Table::OldPieces, &[piece]) else {
             self.set_number(Number::IsTreePartial, 0);
             self.set_number(Number::IsDataPartial, 0);

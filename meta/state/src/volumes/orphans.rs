@@ -4,12 +4,12 @@
 use super::queue::Step;
 use super::records::{Number, Table};
 use super::space::{ALL_BYTES, Space};
-use super::{Availability, View, Volume, stop};
+use super::{Availability, Result, View, Volume, stop};
 use crate::{Inode, State, fields};
 use mooseng_core::id::{InodeId, RegionId, VolumeId};
 use mooseng_core::namespace::FileKind;
 use mooseng_meta_regions::Member;
-use mooseng_volume::{Attribute, ChangeId, Effect, Node, RequestId, VolumeError};
+use mooseng_volume::{Attribute, ChangeId, Effect, Node, RequestId};
 use std::mem::discriminant;
 
 /// An orphan as the other regions know it.
@@ -65,7 +65,7 @@ impl View<'_> {
 
 impl Volume<'_> {
     /// Call this before this region alone changes an orphan.
-    pub(super) fn keep_original(&mut self, file: InodeId) -> Result<(), VolumeError> {
+    pub(super) fn keep_original(&mut self, file: InodeId) -> Result<()> {
         if !self.view().has(Table::Originals, &[file.raw()])
             && let Some(node) = self.view().node(file)
         {
@@ -90,7 +90,7 @@ impl Volume<'_> {
     }
 
     /// Returns whether this region had changed the file.
-    pub(super) fn restore_original(&mut self, file: InodeId) -> Result<bool, VolumeError> {
+    pub(super) fn restore_original(&mut self, file: InodeId) -> Result<bool> {
         let Some(Original { node, size }) = self.view().original(file) else { return Ok(false) };
         self.remove(Table::Originals, &[file.raw()]);
         self.remove_xattrs(file);
@@ -121,7 +121,7 @@ impl Volume<'_> {
         }
     }
 
-    fn forget_file(&mut self, file: InodeId) -> Result<(), VolumeError> {
+    fn forget_file(&mut self, file: InodeId) -> Result<()> {
         mooseng_meta_merge::on_collected(self, file);
         self.remove(Table::Replacements, &[file.raw()]);
         self.remove(Table::LateCreates, &[file.raw()]);

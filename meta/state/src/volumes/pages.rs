@@ -7,7 +7,7 @@
 use super::records::Table;
 use super::space::{joined, span};
 use super::versions::{bounds, byte_range, touched};
-use super::{View, Volume};
+use super::{Result, View, Volume};
 use crate::fields;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{FileExtent, Op};
@@ -87,7 +87,7 @@ impl View<'_> {
     }
 
     /// The home's decision. It is `Busy` without the versions in between; the sender then names a later one.
-    pub(super) fn would_undo_write(self, op: &Op, pages: Pages) -> Result<bool, VolumeError> {
+    pub(super) fn would_undo_write(self, op: &Op, pages: Pages) -> Result<bool> {
         let (Some(write_back), Pages::Current(base)) = (WriteBack::of(op), pages) else {
             return Ok(pages == Pages::Outdated);
         };

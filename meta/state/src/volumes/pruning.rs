@@ -10,11 +10,11 @@ use super::image::Item;
 use super::queue::Step;
 use super::records::{Number, Table};
 use super::space::{FILE_KIND, Space};
-use super::{View, Volume};
+use super::{Result, View, Volume};
 use crate::fields;
 use mooseng_core::id::InodeId;
 use mooseng_meta_regions::Member;
-use mooseng_volume::{Phase, TreeEdit, VolumeError};
+use mooseng_volume::{Phase, TreeEdit};
 
 /// In [`Table::Unfilled`], it replaces [`FILE_KIND`] for the removed files of a pruned resync.
 const REMOVED_KIND: u64 = u64::MAX;
@@ -68,7 +68,7 @@ impl Volume<'_> {
     }
 
     /// Returns the steps that take its place.
-    pub(super) fn prune(&mut self, step: PruneStep) -> Result<Vec<Step>, VolumeError> {
+    pub(super) fn prune(&mut self, step: PruneStep) -> Result<Vec<Step>> {
         let mut steps = Vec::new();
         let next = match step {
             PruneStep::OldCopy { piece } => {
@@ -109,7 +109,7 @@ impl Volume<'_> {
     }
 
     /// The bytes become remote, because a hole would read as zeros. An image has all names before any data.
-    fn prune_piece(&mut self, piece: u64, items: Vec<Item>) -> Result<(), VolumeError> {
+    fn prune_piece(&mut self, piece: u64, items: Vec<Item>) -> Result<()> {
         self.work_left = self.work_left.saturating_sub(items.len());
         let mut start = 0;
         for item in items {

@@ -4,7 +4,7 @@ use super::clear::child_path;
 use super::records::{Number, Table};
 use super::space::Space;
 use super::versions::bounds;
-use super::{View, is_root, is_unplaced};
+use super::{Result, View, is_root, is_unplaced};
 use crate::query::{EXTENTS_MAX, INLINE_BYTES, query_tables};
 use crate::{Field, Inode, State};
 use bytes::Bytes;
@@ -48,8 +48,8 @@ fn hash_of(value: &impl Field) -> u128 {
 fn map_page(
     extents: impl Iterator<Item = FileExtent>,
     end: u64,
-    readable: impl Fn(FileExtent) -> Result<SliceInfo, VolumeError>,
-) -> Result<VolumeReply, VolumeError> {
+    readable: impl Fn(FileExtent) -> Result<SliceInfo>,
+) -> Result<VolumeReply> {
     let mut stored = Stored::default();
     let mut bytes = 0;
     for extent in extents {
@@ -72,7 +72,7 @@ fn map_page(
 }
 
 impl View<'_> {
-    fn answer(self, member: &Member, query: &VolumeQuery) -> Result<VolumeReply, VolumeError> {
+    fn answer(self, member: &Member, query: &VolumeQuery) -> Result<VolumeReply> {
         Ok(match query {
             VolumeQuery::Status => {
                 let mut status = self.state.volume_status(self.id).ok_or(VolumeError::Unknown)?;
@@ -109,7 +109,7 @@ impl View<'_> {
         })
     }
 
-    fn map(self, source: Source, range: Range<u64>) -> Result<VolumeReply, VolumeError> {
+    fn map(self, source: Source, range: Range<u64>) -> Result<VolumeReply> {
         let end = range.end;
         match source {
             Source::Forwarded(request) => {

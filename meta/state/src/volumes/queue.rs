@@ -8,11 +8,11 @@ use super::pruning::PruneStep;
 use super::records::Table;
 use super::space::{ALL_BYTES, Space};
 use super::unsent::Listing;
-use super::{View, Volume};
+use super::{Result, View, Volume};
 use crate::fields;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::FileExtent;
-use mooseng_volume::{Version, VolumeError};
+use mooseng_volume::Version;
 use std::ops::Range;
 
 const STEPS_PER_RECORD: usize = 256;
@@ -124,7 +124,7 @@ impl View<'_> {
 impl Volume<'_> {
     /// Runs this entry's steps while it may work, and stores the rest before all stored ones. A step that fails is
     /// dropped, and the first error is returned.
-    pub(super) fn run_steps(&mut self) -> Result<(), VolumeError> {
+    pub(super) fn run_steps(&mut self) -> Result<()> {
         let mut result = Ok(());
         while self.work_left > 0
             && let Some(step) = self.steps.pop_front()
@@ -145,7 +145,7 @@ impl Volume<'_> {
         result
     }
 
-    pub(super) fn run_stored_steps(&mut self) -> Result<(), VolumeError> {
+    pub(super) fn run_stored_steps(&mut self) -> Result<()> {
         while self.work_left > 0
             && let Some((position, steps)) = self.first_stored_steps()
         {
@@ -171,7 +171,7 @@ impl Volume<'_> {
     }
 
     /// Returns the steps that take its place.
-    fn run_step(&mut self, step: Step) -> Result<Vec<Step>, VolumeError> {
+    fn run_step(&mut self, step: Step) -> Result<Vec<Step>> {
         match step {
             _ if !self.save_for(&step) => return Ok(vec![step]),
             Step::Save(_) => {}

@@ -6,7 +6,7 @@ use super::queue::Step;
 use super::records::{Number, Table};
 use super::space::{ALL_BYTES, Space, gaps, joined, span};
 use super::versions::{VersionRecord, bounds, byte_range, touched};
-use super::{VOLUME_WORK_MAX, View, Volume, malformed};
+use super::{Result, VOLUME_WORK_MAX, View, Volume, malformed};
 use crate::data::slice::REMOTE_DIGEST;
 use crate::{Inode, Live, State};
 use mooseng_core::class::{FileClass, SLICE_BYTES_MAX, SliceFormat, StorageClass};
@@ -93,7 +93,7 @@ impl View<'_> {
 
 impl Volume<'_> {
     /// Returns the remote slice with a reference that the caller must release.
-    fn reference_remote_slice(&mut self) -> Result<SliceId, VolumeError> {
+    fn reference_remote_slice(&mut self) -> Result<SliceId> {
         if let Some(slice) = self.view().remote_slice() {
             self.state.data.count_extent(self.id.held_file(), slice);
             return Ok(slice);
@@ -106,14 +106,14 @@ impl Volume<'_> {
         Ok(slice)
     }
 
-    pub(super) fn allocate_slice(&mut self) -> Result<SliceId, VolumeError> {
+    pub(super) fn allocate_slice(&mut self) -> Result<SliceId> {
         let next = self.state.data.next_slices(&self.state.backups, &self.state.layout, 0, self.id.slot(), 1);
         let slice = next.ok_or_else(|| malformed("no slice id is left"))?;
         self.state.data.reserve_id(slice);
         Ok(slice)
     }
 
-    pub(super) fn put_remote(&mut self, space: Space, range: Range<u64>) -> Result<(), VolumeError> {
+    pub(super) fn put_remote(&mut self, space: Space, range: Range<u64>) -> Result<()> {
         self.for_remote_extents(range, |volume, extent| volume.put(space, extent))
     }
 
@@ -121,8 +121,8 @@ impl Volume<'_> {
     pub(super) fn for_remote_extents(
         &mut self,
         range: Range<u64>,
-        apply: impl Fn(&mut Self, FileExtent) -> Result<(), VolumeError>,
-    ) -> Result<(), VolumeError> {
+        apply: impl Fn(&mut Self, FileExtent) -> Result<()>,
+    ) -> Result<()> {
         let slice = self.reference_remote_slice()?;
         let end = range.end;
         let result = range.step_by(SLICE_BYTES_MAX as usize).try_for_each(|offset| {
@@ -167,7 +167,7 @@ impl Volume<'_> {
     }
 
     /// A file's later writes may have moved the bytes, so this fills them wherever they are now.
-    pub(super) fn fill(&mut self, source: Source, extents: &[FileExtent]) -> Result<(), VolumeError> {
+    pub(super) fn fill(&mut self, source: Source, extents: &[FileExtent]) -> Result<()> {
         let (Some(first), Some(last)) = (extents.first(), extents.last()) else { return Ok(()) };
         for (space, range) in self.view().locate(source, first.offset..last.end()).ok_or(VolumeError::Gone)? {
             for extent in extents.iter().filter_map(|extent| extent.clipped(range.start, range.end)) {
@@ -186,11 +186,7 @@ impl Volume<'_> {
     }
 
     /// Gives fetched bytes of a file also to the deferred payloads that have written them, so that they travel once.
-    pub(super) fn fill_payloads(
-        &mut self,
-        source: Source,
-        extents: &[FileExtent],
-    ) -> Result<(), VolumeError> {
+    pub(super) fn fill_payloads(&mut self, source: Source, extents: &[FileExtent]) -> Result<()> {
         let Source::File { mut version, .. } = source else { return Ok(()) };
         let mut left = extents.to_vec();
         let mut work = 0;
@@ -225,12 +221,7 @@ impl Volume<'_> {
     }
 
     /// Gives the remote bytes of a range a slice without parts. Reads of it fail, and the repair keeps looking for it.
-    pub(super) fn mark_lost(
-        &mut self,
-        member: &Member,
-        source: Source,
-        range: ByteRange,
-    ) -> Result<(), VolumeError> {
+    pub(super) fn mark_lost(&mut self, member: &Member, source: Source, range: ByteRange) -> Result<()> {
         if !(member.phase == Phase::Filling || self.state.is_unfilled(self.id))
             || !(1..=BLOCK_BYTES).contains(&range.length)
         {
@@ -285,7 +276,7 @@ impl Volume<'_> {
         }
     }
 
-    pub(super) fn evict_from(&mut self, file: InodeId, offset: u64) -> Result<Vec<Step>, VolumeError> {
+    pub(super) fn evict_from(&mut self, file: InodeId, offset: u64) -> Result<Vec<Step>> {
         let (extents, next) = self.take_extents(Space::File(file), offset..u64::MAX);
         for range in joined(extents.into_iter().map(span)) {
             self.put_remote(Space::File(file), range)?;

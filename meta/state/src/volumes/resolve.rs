@@ -1,8 +1,8 @@
 //! Resolves a conflict. The check and the removal are one log entry, so no program can put another file in between.
 
-use super::Volume;
 use super::local::Call;
 use super::records::{Number, Table};
+use super::{Result, Volume};
 use crate::apply::ApplyContext;
 use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_core::namespace::{Caller, Op, Refusal, RenameMode};
@@ -18,7 +18,7 @@ impl Volume<'_> {
         member: &mut Member,
         conflict: &Conflict,
         keep: Keep,
-    ) -> Result<BTreeSet<InodeId>, VolumeError> {
+    ) -> Result<BTreeSet<InodeId>> {
         let inode = conflict.inode;
         let mut altered = BTreeSet::new();
         if conflict.kind == ConflictKind::Unsent {
@@ -46,7 +46,7 @@ impl Volume<'_> {
         Ok(altered)
     }
 
-    fn execute_as_root(&mut self, member: &mut Member, op: &Op) -> Result<BTreeSet<InodeId>, VolumeError> {
+    fn execute_as_root(&mut self, member: &mut Member, op: &Op) -> Result<BTreeSet<InodeId>> {
         let named = self.view().inodes_of(op);
         let caller = Caller::ROOT;
         let ctx = ApplyContext::new(self.time, self.region.get(), SessionId(0), &caller);
@@ -85,7 +85,7 @@ fn plan(
     shown: Option<InodeId>,
     holder: Option<InodeId>,
     is_rival: bool,
-) -> Result<Option<Op>, VolumeError> {
+) -> Result<Option<Op>> {
     let Conflict { kind, inode, place, wanted, .. } = conflict;
     let is_shown = shown == Some(*inode);
     let has_won = holder == Some(*inode);

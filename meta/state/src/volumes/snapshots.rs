@@ -6,7 +6,7 @@ use super::clear::ClearStep;
 use super::queue::Step;
 use super::records::{Number, Table};
 use super::space::{ALL_BYTES, Space};
-use super::{View, Volume};
+use super::{Result, View, Volume};
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::InodeId;
 use mooseng_core::{plant, probe};
@@ -52,11 +52,7 @@ impl Step {
 
 impl Volume<'_> {
     /// The queue of steps must be empty, so that the snapshot has each change wholly or not at all.
-    pub(super) fn take_snapshot(
-        &mut self,
-        member: &Member,
-        number: SnapshotNumber,
-    ) -> Result<(), VolumeError> {
+    pub(super) fn take_snapshot(&mut self, member: &Member, number: SnapshotNumber) -> Result<()> {
         let obstacle = if self.is_cache {
             "this region only caches the volume; take the snapshot in a region that has all its data"
         } else if member.phase != Phase::Active {

@@ -7,12 +7,12 @@
 //! ```
 
 use super::records::{Number, Table};
-use super::{View, Volume, malformed, require};
+use super::{Result, View, Volume, malformed, require};
 use crate::{Inode, data, fields};
 use mooseng_core::extent::SIZE_MAX;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{FileExtent, FileKind};
-use mooseng_volume::{Version, VolumeError};
+use mooseng_volume::Version;
 use std::ops::Range;
 
 pub(super) const ALL_BYTES: Range<u64> = 0..u64::MAX;
@@ -166,7 +166,7 @@ impl<'a> View<'a> {
         self.scan::<Run>(Table::Runs, &[], 0).map(|(_, run)| run.end - run.start).sum()
     }
 
-    pub(super) fn size_of(self, file: InodeId) -> Result<u64, VolumeError> {
+    pub(super) fn size_of(self, file: InodeId) -> Result<u64> {
         match self.state.namespace.inodes().get(&file) {
             Some(record) if record.kind == FileKind::Regular && self.is_inside(file) => Ok(record.size()),
             _ => Err(malformed("data for an inode that is no regular file of the volume")),
@@ -176,7 +176,7 @@ impl<'a> View<'a> {
 
 impl Volume<'_> {
     /// Adds an extent of a live slice. It overwrites a file, but fills only the holes of a held space.
-    pub(super) fn put(&mut self, space: Space, extent: FileExtent) -> Result<(), VolumeError> {
+    pub(super) fn put(&mut self, space: Space, extent: FileExtent) -> Result<()> {
         if !self.is_cache && self.state.is_remote(extent.slice) {
             self.list_unfilled(space, extent.offset);
         }
@@ -193,7 +193,7 @@ impl Volume<'_> {
         parts.try_for_each(|part| self.hold(space, part))
     }
 
-    fn hold(&mut self, space: Space, extent: FileExtent) -> Result<(), VolumeError> {
+    fn hold(&mut self, space: Space, extent: FileExtent) -> Result<()> {
         let file = self.id.held_file();
         let position = self.state.namespace.inodes().get(&file).map_or(SIZE_MAX, Inode::size);
         let held = FileExtent { offset: position, ..extent };
@@ -246,7 +246,7 @@ impl Volume<'_> {
         }
     }
 
-    pub(super) fn resize(&mut self, file: InodeId, size: u64) -> Result<(), VolumeError> {
+    pub(super) fn resize(&mut self, file: InodeId, size: u64) -> Result<()> {
         require(size <= SIZE_MAX, "a size beyond the largest file")?;
         if self.view().size_of(file)? != size {
             self.punch(file, size..u64::MAX);

@@ -4,7 +4,7 @@ use super::clear::Purpose;
 use super::queue::Step;
 use super::records::{Number, Table};
 use super::space::Space;
-use super::{View, Volume};
+use super::{Result, View, Volume};
 use crate::fields;
 use bytes::Bytes;
 use mooseng_core::extent::INLINE_BYTES_MAX;
@@ -217,7 +217,7 @@ impl Volume<'_> {
     }
 
     /// Returns the step that continues it.
-    pub(super) fn list_unsent(&mut self, listing: Listing) -> Result<Option<Step>, VolumeError> {
+    pub(super) fn list_unsent(&mut self, listing: Listing) -> Result<Option<Step>> {
         let Listing { mut after, text, mut files } = listing;
         let member = self.state.volume_member(self.id).ok_or(VolumeError::Unknown)?;
         let changes = member.unsent(&self.view(), &after, self.work_left / 4 + 1);
@@ -242,7 +242,7 @@ impl Volume<'_> {
         Ok((!is_last).then(|| Step::ListUnsent(Listing { after, text: text.into(), files })))
     }
 
-    fn save_list(&mut self, inline: Bytes, number: u64) -> Result<(), VolumeError> {
+    fn save_list(&mut self, inline: Bytes, number: u64) -> Result<()> {
         let permissions = Attribute::Permissions {
             uid: 0,
             gid: 0,

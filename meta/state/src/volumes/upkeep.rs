@@ -7,13 +7,13 @@ use super::old_copy::OldCopyStep;
 use super::queue::Step;
 use super::records::{Number, Table};
 use super::space::Space;
-use super::{View, Volume, is_unplaced};
+use super::{Result, View, Volume, is_unplaced};
 use crate::State;
 use mooseng_core::id::{InodeId, SessionId, VolumeId};
 use mooseng_core::time::WallTime;
 use mooseng_meta_merge::{can_forget, forget, needs_version};
 use mooseng_meta_regions::Member;
-use mooseng_volume::{Effect, Mode, Phase, Version, VolumeError};
+use mooseng_volume::{Effect, Mode, Phase, Version};
 
 /// A payload whose change has not followed for this long is freed. A gateway can send it again.
 const AWAITED_NANOS_MAX: i64 = 3_600 * 1_000_000_000;
@@ -81,7 +81,7 @@ impl View<'_> {
 }
 
 impl Volume<'_> {
-    pub(super) fn continue_work(&mut self, member: &mut Member) -> Result<(), VolumeError> {
+    pub(super) fn continue_work(&mut self, member: &mut Member) -> Result<()> {
         for request in self.view().abandoned_requests() {
             self.remove(Table::Outbox, &[request.session.0, request.sequence]);
         }
@@ -108,7 +108,7 @@ impl Volume<'_> {
         Ok(())
     }
 
-    fn log_session_end(&mut self, member: &mut Member) -> Result<(), VolumeError> {
+    fn log_session_end(&mut self, member: &mut Member) -> Result<()> {
         let Some(session) = self.view().closed_session(member) else { return Ok(()) };
         self.remove(Table::Closed, &[session.0]);
         if !self.view().is_end_known(member, session) {
@@ -133,7 +133,7 @@ impl Volume<'_> {
     }
 
     /// A version is freed when neither the log nor the merge rules need it. The limits let one entry free them all.
-    fn trim(&mut self, member: &mut Member) -> Result<(), VolumeError> {
+    fn trim(&mut self, member: &mut Member) -> Result<()> {
         self.set_number(Number::ExcessSince, self.view().excess_since(member));
         let held_bytes = self.view().limited_held_bytes(member);
         let work_max = self.work_left;

@@ -4,11 +4,11 @@
 use super::queue::Step;
 use super::records::{Number, Table};
 use super::space::{Space, gaps, joined};
-use super::{View, Volume, malformed, require};
+use super::{Result, View, Volume, malformed, require};
 use crate::{State, fields};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, FileKind};
-use mooseng_volume::{ByteRange, FileWrite, Source, Version, VolumeError};
+use mooseng_volume::{ByteRange, FileWrite, Source, Version};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -98,7 +98,7 @@ impl View<'_> {
 
 impl Volume<'_> {
     /// Records a version whose payload is held.
-    pub(super) fn add_version(&mut self, write: &FileWrite, base: Version) -> Result<(), VolumeError> {
+    pub(super) fn add_version(&mut self, write: &FileWrite, base: Version) -> Result<()> {
         let key = [write.version.raw()];
         require(!self.view().has(Table::Versions, &key), "two writes make the same version")?;
         self.set(Table::Versions, &key, &VersionRecord { write: write.clone(), base, size_before: None });
@@ -118,7 +118,7 @@ impl Volume<'_> {
         file: InodeId,
         version: Version,
         size_before: u64,
-    ) -> Result<Vec<Step>, VolumeError> {
+    ) -> Result<Vec<Step>> {
         let mut record =
             self.view().version_record(version).ok_or_else(|| malformed("a write has no payload"))?;
         self.resize(file, size_before.max(record.write.size))?;
@@ -142,12 +142,7 @@ impl Volume<'_> {
         Ok(steps)
     }
 
-    pub(super) fn begin_undo(
-        &self,
-        file: InodeId,
-        version: Version,
-        count: u32,
-    ) -> Result<Vec<Step>, VolumeError> {
+    pub(super) fn begin_undo(&self, file: InodeId, version: Version, count: u32) -> Result<Vec<Step>> {
         let Some(VersionRecord { write, base, size_before: Some(size) }) =
             self.view().version_record(version)
         else {
