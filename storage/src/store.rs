@@ -55,6 +55,8 @@ use mooseng_core::plant;
 use shared::{QueuedOp, StoreShared, WriteOp};
 use std::sync::Arc;
 
+type Result<T, E = StoreError> = std::result::Result<T, E>;
+
 /// Why a store operation failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StoreError {
@@ -151,13 +153,7 @@ pub struct Store {
 impl Store {
     /// Stores a whole part and returns once it is durable. Idempotent: repeating the put with the same data
     /// returns the same result.
-    pub async fn put(
-        &self,
-        part: PartId,
-        content: ContentId,
-        sums: Vec<u32>,
-        data: Bytes,
-    ) -> Result<Sealed, StoreError> {
+    pub async fn put(&self, part: PartId, content: ContentId, sums: Vec<u32>, data: Bytes) -> Result<Sealed> {
         if checksum::first_bad_leaf(part, 0, &data, &sums).is_some()
             || sums.len() != layout::leaf_count(data.len() as u32)
         {
@@ -190,7 +186,7 @@ impl Store {
         content: ContentId,
         length: u32,
         sums: &[u32],
-    ) -> Result<Option<Sealed>, StoreError> {
+    ) -> Result<Option<Sealed>> {
         // If damage has hit its tombstone, a deleted part returns with a hole behind intact checksums.
         if self.shared.config.punches(length) {
             self.verify(part).await?;
@@ -221,12 +217,7 @@ impl Store {
     }
 
     /// Returns the stored part if it has this content ID and length, and passes verification.
-    pub async fn find_intact(
-        &self,
-        part: PartId,
-        content: ContentId,
-        length: u32,
-    ) -> Result<Option<Sealed>, StoreError> {
+    pub async fn find_intact(&self, part: PartId, content: ContentId, length: u32) -> Result<Option<Sealed>> {
         for _ in 0..reading::LOOKUPS_MAX {
             match self.try_find_intact(part, content, length).await {
                 Err(StoreError::Absent) => {}
@@ -237,12 +228,7 @@ impl Store {
     }
 
     /// Fails with `Absent` if the part's file is removed after the verification.
-    async fn try_find_intact(
-        &self,
-        part: PartId,
-        content: ContentId,
-        length: u32,
-    ) -> Result<Option<Sealed>, StoreError> {
+    async fn try_find_intact(&self, part: PartId, content: ContentId, length: u32) -> Result<Option<Sealed>> {
         if self.shared.entry(part)?.is_none_or(|entry| !entry.holds(content, length))
             || self.verify(part).await? != Health::Good
         {
@@ -313,12 +299,12 @@ impl Store {
     }
 
     /// Total and free bytes of the whole disk.
-    pub async fn space(&self) -> Result<DiskSpace, StoreError> {
+    pub async fn space(&self) -> Result<DiskSpace> {
         Ok(self.shared.env.disk().space().await?)
     }
 
     /// Queues an operation for the writer and waits until it is durable.
-    async fn submit(&self, op: WriteOp) -> Result<WriteOutcome, StoreError> {
+    async fn submit(&self, op: WriteOp) -> Result<WriteOutcome> {
         self.shared.push(&self.queue, op)?.await.unwrap_or_else(|_| Err(self.shared.stopped_error()))
     }
 }

@@ -3,13 +3,13 @@
 //! part stays until that part is deleted: other copies may be damaged too, and this one may have the last
 //! good copy of a leaf.
 
-use super::WriteOutcome;
 use super::allocator::{StoreAllocatorJob, table_name};
 use super::index::{IndexEntry, Location};
 use super::layout::{Put, SegmentRecord, StoreSegmentHeader, Tombstone};
 use super::shared::{StoreState, WriteOp};
 use super::table::SegmentTable;
 use super::writer::bytes_of;
+use super::{Result, WriteOutcome};
 use super::{Store, StoreError, scan};
 use crate::error::StorageError;
 use crate::segment::{SECTOR_BYTES_MIN, read, segment_name};
@@ -30,7 +30,7 @@ pub struct Compacted {
     pub parts_moved: u32,
 }
 
-type Wait = oneshot::Receiver<Result<WriteOutcome, StoreError>>;
+type Wait = oneshot::Receiver<Result<WriteOutcome>>;
 
 /// Live records that are being moved.
 #[derive(Default)]
@@ -44,7 +44,7 @@ struct PendingMoves {
 
 impl Store {
     /// Compacts the segment with the fewest live bytes, if it is within the threshold.
-    pub async fn compact(&self) -> Result<Compacted, StoreError> {
+    pub async fn compact(&self) -> Result<Compacted> {
         let config = &self.shared.config;
         let candidate = |state: &mut StoreState, is_nearly_full| {
             state.index.candidate(state.active, config.needed_bytes_max(is_nearly_full))
@@ -82,7 +82,7 @@ impl Drop for Compaction<'_> {
 }
 
 impl Compaction<'_> {
-    async fn run(&self) -> Result<Compacted, StoreError> {
+    async fn run(&self) -> Result<Compacted> {
         let shared = &self.store.shared;
         let Ok(mut records) = self.records().await else {
             // Its live records are unknown. Skip it so that it does not block other compactions.
@@ -148,7 +148,7 @@ impl Compaction<'_> {
     }
 
     /// Reads the segment's records from its table, or else by scanning it.
-    async fn records(&self) -> Result<Vec<SegmentRecord>, StoreError> {
+    async fn records(&self) -> Result<Vec<SegmentRecord>> {
         let shared = &self.store.shared;
         if let Ok(Some(table)) = read_table(&shared.env, &shared.path(&table_name(self.sequence))).await
             && table.sequence == self.sequence
@@ -165,7 +165,7 @@ impl Compaction<'_> {
 
     /// Returns the operation that moves a part, if it is still live here. A part that fails verification is
     /// quarantined and stays: `Damaged`. A quarantined part that verifies now moves like any other.
-    async fn move_part(&self, put: &Put) -> Result<Option<WriteOp>, StoreError> {
+    async fn move_part(&self, put: &Put) -> Result<Option<WriteOp>> {
         let shared = &self.store.shared;
         let here = Location::Segment { sequence: self.sequence, offset: put.offset };
         let is_this_copy =
@@ -198,7 +198,7 @@ impl Compaction<'_> {
 
     /// Sends all buffered records to the writer together, so that they share a batch. Sent one by one, small
     /// parts would take a sector each and leave the new segment as sparse as the old one.
-    fn send(&self, pending: &mut PendingMoves) -> Result<(), StoreError> {
+    fn send(&self, pending: &mut PendingMoves) -> Result<()> {
         pending.sent_bytes += std::mem::take(&mut pending.buffered_bytes);
         for op in pending.buffered.drain(..) {
             pending.waits.push(self.store.shared.push(&self.store.queue, op)?);
@@ -206,7 +206,7 @@ impl Compaction<'_> {
         Ok(())
     }
 
-    async fn wait(&self, pending: &mut PendingMoves) -> Result<(), StoreError> {
+    async fn wait(&self, pending: &mut PendingMoves) -> Result<()> {
         pending.sent_bytes = 0;
         for wait in pending.waits.drain(..) {
             wait.await.unwrap_or_else(|_| Err(self.store.shared.stopped_error()))?;
@@ -216,11 +216,7 @@ impl Compaction<'_> {
 
     /// Waits until the moved parts are durable, and verifies them. On damage, points the index back to the old
     /// copy and fails.
-    async fn confirm(
-        &self,
-        pending: &mut PendingMoves,
-        moved: &[(Put, IndexEntry)],
-    ) -> Result<(), StoreError> {
+    async fn confirm(&self, pending: &mut PendingMoves, moved: &[(Put, IndexEntry)]) -> Result<()> {
         self.wait(pending).await?;
         let shared = &self.store.shared;
         for (put, old) in moved {
@@ -243,7 +239,7 @@ impl Compaction<'_> {
         Ok(())
     }
 
-    async fn remove(&self) -> Result<(), StoreError> {
+    async fn remove(&self) -> Result<()> {
         let shared = &self.store.shared;
         let mut cache = shared.housekeeping.lock().await;
         self.remove_files().await.inspect_err(|error| shared.halt(error))?;

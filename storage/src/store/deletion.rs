@@ -4,7 +4,7 @@
 use super::index::{DeletePlan, IndexEntry};
 use super::large::halt;
 use super::shared::{FileKey, StoreShared, WriteOp};
-use super::{DeleteOutcome, Store, StoreError};
+use super::{DeleteOutcome, Result, Store};
 use futures::channel::oneshot;
 use futures::future::join_all;
 use mooseng_core::env::remove_if_exists;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 impl Store {
     /// Deletes each part if it has the given incarnation (0 matches any).
-    pub async fn delete(&self, parts: &[(PartId, u64)]) -> Result<Vec<DeleteOutcome>, StoreError> {
+    pub async fn delete(&self, parts: &[(PartId, u64)]) -> Result<Vec<DeleteOutcome>> {
         let mut outcomes = vec![DeleteOutcome::Absent; parts.len()];
         let mut small = Vec::new();
         let mut large = Vec::new();
@@ -41,7 +41,7 @@ impl Store {
         Ok(outcomes)
     }
 
-    async fn remove_files(&self, parts: &[(usize, PartId, IndexEntry)]) -> Result<(), StoreError> {
+    async fn remove_files(&self, parts: &[(usize, PartId, IndexEntry)]) -> Result<()> {
         // Remove duplicates.
         let parts: BTreeMap<PartId, IndexEntry> =
             parts.iter().map(|(_, part, entry)| (*part, *entry)).collect();
@@ -58,7 +58,7 @@ impl Store {
     }
 }
 
-async fn remove(shared: &Arc<StoreShared>, parts: &BTreeMap<PartId, IndexEntry>) -> Result<(), StoreError> {
+async fn remove(shared: &Arc<StoreShared>, parts: &BTreeMap<PartId, IndexEntry>) -> Result<()> {
     let disk = shared.env.disk();
     for (part, entry) in parts {
         let path = shared.large_path(*part, entry);

@@ -5,7 +5,7 @@ use super::allocator::StoreAllocatorJob;
 use super::index::IndexEntry;
 use super::shared::{Reservation, StoreShared};
 use super::table::LargeFile;
-use super::{Sealed, Store, StoreError};
+use super::{Result, Sealed, Store, StoreError};
 use crate::error::StorageError;
 use crate::field::join;
 use bytes::Bytes;
@@ -41,7 +41,7 @@ impl Drop for PartUpload {
 
 impl Store {
     /// Starts uploading a large part. A separate task creates the file, and discards it if the call is cancelled.
-    pub async fn upload(&self) -> Result<PartUpload, StoreError> {
+    pub async fn upload(&self) -> Result<PartUpload> {
         self.check_free_space().await?;
         let (done, created) = oneshot::channel();
         let creation = self.clone().create_upload();
@@ -49,7 +49,7 @@ impl Store {
         created.await.unwrap_or_else(|_| Err(self.shared.stopped_error()))
     }
 
-    async fn create_upload(self) -> Result<PartUpload, StoreError> {
+    async fn create_upload(self) -> Result<PartUpload> {
         let shared = &self.shared;
         let number = shared.lock().next_tick();
         let created = async {
@@ -87,7 +87,7 @@ impl Store {
     }
 
     /// Fails with `NoSpace` if the disk is too full for new parts.
-    pub(super) async fn check_free_space(&self) -> Result<(), StoreError> {
+    pub(super) async fn check_free_space(&self) -> Result<()> {
         if self.space().await?.free < self.shared.config.free_bytes_min {
             return Err(StoreError::NoSpace);
         }
@@ -97,7 +97,7 @@ impl Store {
 
 impl PartUpload {
     /// Writes a range of the part, in any order. The caller must have verified its checksums.
-    pub async fn write(&self, offset: u32, data: Bytes) -> Result<(), StoreError> {
+    pub async fn write(&self, offset: u32, data: Bytes) -> Result<()> {
         match self.file.write_at(u64::from(offset), data).await {
             Ok(()) => Ok(()),
             Err(DiskError::NoSpace { .. }) => Err(StoreError::NoSpace),
@@ -112,13 +112,7 @@ impl PartUpload {
 
     /// Completes the upload and returns once the part is durable. A separate task does the work, so that
     /// cancelling the call cannot leave it half done.
-    pub async fn seal(
-        self,
-        part: PartId,
-        content: ContentId,
-        length: u32,
-        sums: Vec<u32>,
-    ) -> Result<Sealed, StoreError> {
+    pub async fn seal(self, part: PartId, content: ContentId, length: u32, sums: Vec<u32>) -> Result<Sealed> {
         let reserved = match self.store.existing(part, content, length, &sums).await {
             Ok(None) => self.store.shared.reserve(part),
             Ok(Some(sealed)) => return self.discard().await.map(|()| sealed),
@@ -144,7 +138,7 @@ impl PartUpload {
         length: u32,
         sums: Vec<u32>,
         _reserved: Reservation,
-    ) -> Result<Sealed, StoreError> {
+    ) -> Result<Sealed> {
         let shared = self.store.shared.clone();
         if shared.entry(part)?.is_some() {
             self.discard().await?;
@@ -175,7 +169,7 @@ impl PartUpload {
     }
 
     /// Removes the temporary file.
-    pub async fn discard(mut self) -> Result<(), StoreError> {
+    pub async fn discard(mut self) -> Result<()> {
         let removed = remove_if_exists(&self.store.shared.env, &self.path).await;
         // Only a cancelled call leaves the file to the allocator, which halts at an error.
         self.closed = true;

@@ -3,7 +3,7 @@
 use super::index::{IndexEntry, Location};
 use super::layout::{area_bytes, leaf_count};
 use super::shared::large_file;
-use super::{Store, StoreError};
+use super::{Result, Store, StoreError};
 use bytes::{Bytes, BytesMut};
 use mooseng_core::checksum::{decode_checksums, first_bad_leaf, leaf, root};
 use mooseng_core::class::LEAF_BYTES;
@@ -52,7 +52,7 @@ struct OpenPart<'a> {
 impl Store {
     /// Reads the leaves that a range touches. `offset` must be leaf-aligned. Readers verify each leaf, so a
     /// damaged part is served too, if any leaf of the range is intact.
-    pub async fn read(&self, part: PartId, offset: u32, length: u32) -> Result<PartRange, StoreError> {
+    pub async fn read(&self, part: PartId, offset: u32, length: u32) -> Result<PartRange> {
         self.read_range(part, offset, length, false).await
     }
 
@@ -64,7 +64,7 @@ impl Store {
         offset: u32,
         length: u32,
         copies: bool,
-    ) -> Result<PartRange, StoreError> {
+    ) -> Result<PartRange> {
         let open = self.find(part).await?;
         let (end, sums) = open.sums_of_range(offset, length).await?;
         let data = if sums.is_empty() {
@@ -85,12 +85,7 @@ impl Store {
     }
 
     /// Reads the leaves that a short range touches into memory, with their checksums. Does not verify them.
-    pub async fn read_bytes(
-        &self,
-        part: PartId,
-        offset: u32,
-        length: u32,
-    ) -> Result<PartRange<Bytes>, StoreError> {
+    pub async fn read_bytes(&self, part: PartId, offset: u32, length: u32) -> Result<PartRange<Bytes>> {
         let open = self.find_undamaged(part).await?;
         let (end, sums) = open.sums_of_range(offset, length).await?;
         let data = open.data(offset, end - offset).await?;
@@ -98,7 +93,7 @@ impl Store {
     }
 
     /// Reads and verifies a whole part, and returns it with its checksums. Fails if it is quarantined.
-    pub async fn read_whole(&self, part: PartId) -> Result<(Bytes, Vec<u32>), StoreError> {
+    pub async fn read_whole(&self, part: PartId) -> Result<(Bytes, Vec<u32>)> {
         let open = self.find_undamaged(part).await?;
         let sums = open.sums().await?;
         let data = open.data(0, open.entry.length).await?;
@@ -109,11 +104,7 @@ impl Store {
     }
 
     /// Reads a small part's data and checksums without verifying them.
-    pub(super) async fn raw(
-        &self,
-        part: PartId,
-        entry: &IndexEntry,
-    ) -> Result<(Bytes, Vec<u32>), StoreError> {
+    pub(super) async fn raw(&self, part: PartId, entry: &IndexEntry) -> Result<(Bytes, Vec<u32>)> {
         let open = self.open_part(part, entry).await?;
         let area = open.read_exact(open.sums_at, area_bytes(entry.length)).await?;
         let (sums, data) = area.split_at(leaf_count(entry.length) * 4);
@@ -122,7 +113,7 @@ impl Store {
 
     /// Verifies a whole part and quarantines it if it is damaged. Releases a quarantined part that verifies
     /// again, because the disk error may have been transient.
-    pub async fn verify(&self, part: PartId) -> Result<Health, StoreError> {
+    pub async fn verify(&self, part: PartId) -> Result<Health> {
         match async { self.find(part).await?.verify().await }.await {
             Ok(()) => Ok(Health::Good),
             Err(StoreError::Damaged) => Ok(Health::Bad),
@@ -132,11 +123,11 @@ impl Store {
     }
 
     /// Reads a part's stored checksums.
-    pub(super) async fn sums(&self, part: PartId, entry: &IndexEntry) -> Result<Vec<u32>, StoreError> {
+    pub(super) async fn sums(&self, part: PartId, entry: &IndexEntry) -> Result<Vec<u32>> {
         self.open_part(part, entry).await?.sums().await
     }
 
-    async fn find(&self, part: PartId) -> Result<OpenPart<'_>, StoreError> {
+    async fn find(&self, part: PartId) -> Result<OpenPart<'_>> {
         for _ in 0..LOOKUPS_MAX {
             let entry = self.shared.entry(part)?.ok_or(StoreError::Absent)?;
             match self.open_part(part, &entry).await {
@@ -156,12 +147,12 @@ impl Store {
         Err(StoreError::Busy("the part is being moved by compaction"))
     }
 
-    async fn find_undamaged(&self, part: PartId) -> Result<OpenPart<'_>, StoreError> {
+    async fn find_undamaged(&self, part: PartId) -> Result<OpenPart<'_>> {
         let open = self.find(part).await?;
         if open.entry.damaged { Err(StoreError::Damaged) } else { Ok(open) }
     }
 
-    async fn open_part(&self, part: PartId, entry: &IndexEntry) -> Result<OpenPart<'_>, StoreError> {
+    async fn open_part(&self, part: PartId, entry: &IndexEntry) -> Result<OpenPart<'_>> {
         let file = self.shared.file(part, entry).await?;
         let (sums_at, data_at) = match entry.location() {
             Location::Segment { offset, .. } => {
@@ -183,7 +174,7 @@ impl Store {
 }
 
 impl OpenPart<'_> {
-    async fn verify(&self) -> Result<(), StoreError> {
+    async fn verify(&self) -> Result<()> {
         let (part, entry, shared) = (self.part, &self.entry, &self.store.shared);
         match entry.location() {
             Location::Large => self.file.uncache(0, 0).await,
@@ -216,12 +207,12 @@ impl OpenPart<'_> {
         Ok(())
     }
 
-    async fn sums(&self) -> Result<Vec<u32>, StoreError> {
+    async fn sums(&self) -> Result<Vec<u32>> {
         Ok(decode_checksums(&self.read_exact(self.sums_at, leaf_count(self.entry.length) * 4).await?))
     }
 
     /// Returns the end offset and the checksums of the leaves that a range touches.
-    async fn sums_of_range(&self, offset: u32, length: u32) -> Result<(u32, Vec<u32>), StoreError> {
+    async fn sums_of_range(&self, offset: u32, length: u32) -> Result<(u32, Vec<u32>)> {
         assert!(offset.is_multiple_of(LEAF_BYTES), "a range is leaf-aligned");
         let end = u64::from(offset) + u64::from(length);
         let end = end.next_multiple_of(u64::from(LEAF_BYTES)).min(u64::from(self.entry.length)) as u32;
@@ -232,14 +223,14 @@ impl OpenPart<'_> {
         Ok((end, decode_checksums(&self.read_exact(at, leaf_count(end - offset) * 4).await?)))
     }
 
-    async fn data(&self, offset: u32, length: u32) -> Result<Bytes, StoreError> {
+    async fn data(&self, offset: u32, length: u32) -> Result<Bytes> {
         self.read_exact(self.data_at + u64::from(offset), length as usize).await
     }
 
     /// Reads leaves of a damaged part one by one, so that an unreadable sector costs only the leaves that it
     /// touches; in an extent it would end the connection. Zeros replace what cannot be read. `Damaged` if no
     /// leaf verifies.
-    async fn read_leaves(&self, first: u32, sums: &[u32]) -> Result<Bytes, StoreError> {
+    async fn read_leaves(&self, first: u32, sums: &[u32]) -> Result<Bytes> {
         let mut bytes = BytesMut::new();
         let mut any_verifies = false;
         for (number, sum) in (first..).zip(sums) {
@@ -262,7 +253,7 @@ impl OpenPart<'_> {
     }
 
     /// Reads exactly `length` bytes of the file. Quarantines the part on an error or a short read.
-    async fn read_exact(&self, at: u64, length: usize) -> Result<Bytes, StoreError> {
+    async fn read_exact(&self, at: u64, length: usize) -> Result<Bytes> {
         let read = match self.entry.location() {
             Location::Large => self.file.read_immutable(at, length),
             Location::Segment { .. } => self.file.read_at(at, length),
@@ -273,7 +264,7 @@ impl OpenPart<'_> {
     }
 
     /// Fails with `Absent` if a read that has ended may have met a hole. A part leaves the index before it gets one.
-    fn check_not_punched(&self) -> Result<(), StoreError> {
+    fn check_not_punched(&self) -> Result<()> {
         let shared = &self.store.shared;
         if shared.config.punches(self.entry.length)
             && shared.entry(self.part)?.is_none_or(|now| now.incarnation != self.entry.incarnation)

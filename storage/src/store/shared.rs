@@ -1,12 +1,12 @@
 //! State shared by a store's handles and tasks: the index, open files and prepared segments. The state lock
 //! is held briefly, never across an await.
 
-use super::WriteOutcome;
 use super::holes::PendingHoles;
 use super::index::{Index, IndexEntry, Location};
 use super::layout::StoreSegmentHeader;
 use super::table::LargeFile;
 use super::table_cache::TableCache;
+use super::{Result, WriteOutcome};
 use super::{StoreConfig, StoreError, SyncCounts};
 use crate::error::StorageError;
 use crate::field::join;
@@ -57,7 +57,7 @@ pub(super) enum WriteOp {
 pub(super) struct QueuedOp {
     pub(super) op: WriteOp,
     pub(super) bytes: usize,
-    pub(super) done: oneshot::Sender<Result<WriteOutcome, StoreError>>,
+    pub(super) done: oneshot::Sender<Result<WriteOutcome>>,
 }
 
 /// A segment that is ready to be written.
@@ -156,7 +156,7 @@ impl StoreShared {
         self.state.lock()
     }
 
-    pub(super) fn entry(&self, part: PartId) -> Result<Option<IndexEntry>, StoreError> {
+    pub(super) fn entry(&self, part: PartId) -> Result<Option<IndexEntry>> {
         let state = self.lock();
         match &state.stopped {
             Some(why) => Err(stopped(why)),
@@ -164,7 +164,7 @@ impl StoreShared {
         }
     }
 
-    pub(super) fn reserve(self: &Arc<Self>, part: PartId) -> Result<Reservation, StoreError> {
+    pub(super) fn reserve(self: &Arc<Self>, part: PartId) -> Result<Reservation> {
         let mut state = self.lock();
         if state.reserved.contains_key(&part) {
             return Err(StoreError::Busy("the part is being written or deleted"));
@@ -199,7 +199,7 @@ impl StoreShared {
         &self,
         queue: &UnboundedSender<QueuedOp>,
         op: WriteOp,
-    ) -> Result<oneshot::Receiver<Result<WriteOutcome, StoreError>>, StoreError> {
+    ) -> Result<oneshot::Receiver<Result<WriteOutcome>>> {
         let bytes = super::writer::bytes_of(&op);
         {
             let mut state = self.lock();
@@ -277,7 +277,7 @@ impl StoreShared {
     }
 
     /// Opens the file that holds a part. Fails with `Absent` if the file no longer exists.
-    pub(super) async fn file(&self, part: PartId, entry: &IndexEntry) -> Result<Arc<dyn File>, StoreError> {
+    pub(super) async fn file(&self, part: PartId, entry: &IndexEntry) -> Result<Arc<dyn File>> {
         let (key, path) = match entry.location() {
             Location::Segment { sequence, .. } => (FileKey::Segment(sequence), self.segment_path(sequence)),
             Location::Large => (FileKey::Large(part, entry.incarnation), self.large_path(part, entry)),

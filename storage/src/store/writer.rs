@@ -4,11 +4,11 @@
 //! A failed write or sync stops the server, because the on-disk state is unknown. A full disk only fails the
 //! request.
 
-use super::WriteOutcome;
 use super::allocator::StoreAllocatorJob;
 use super::index::{DeletePlan, IndexEntry, Location};
 use super::layout::{BATCH_HEADER_BYTES, RECORD_BYTES, SegmentRecord, StoreBatchEncoder, area_bytes};
 use super::shared::{QueuedOp, StoreSegment, StoreShared, WriteOp};
+use super::{Result, WriteOutcome};
 use super::{StoreError, allocator};
 use crate::error::StorageError;
 use bytes::Bytes;
@@ -52,7 +52,7 @@ pub(super) struct StoreWriter {
     pub(super) waiting: VecDeque<QueuedOp>,
 }
 
-type ReplySender = oneshot::Sender<Result<WriteOutcome, StoreError>>;
+type ReplySender = oneshot::Sender<Result<WriteOutcome>>;
 
 /// Replies to send and index updates to apply once a batch is durable.
 #[derive(Default)]
