@@ -2,6 +2,8 @@
 
 use mooseng_core::env::DiskError;
 
+pub(crate) type Result<T, E = StorageError> = std::result::Result<T, E>;
+
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StorageError {
     /// A disk operation failed. The caller decides how to handle it.

@@ -3,16 +3,17 @@
 //! The file is an envelope (see `envelope`) with the magic `MOOSEGEN` and a body of one u64. It exists only after the
 //! cluster was restored or recovered.
 
-use crate::{SmallFile, StorageError};
+use crate::SmallFile;
+use crate::error::Result;
 use mooseng_core::env::Env;
 
 /// Reads the generation. Without a file, it is 0.
-pub async fn read(env: &Env) -> Result<u64, StorageError> {
+pub async fn read(env: &Env) -> Result<u64> {
     Ok(SmallFile::GENERATION.read(env, |body| body.try_into().ok()).await?.map_or(0, u64::from_le_bytes))
 }
 
 /// Replaces the generation atomically.
-pub async fn write(env: &Env, generation: u64) -> Result<(), StorageError> {
+pub async fn write(env: &Env, generation: u64) -> Result<()> {
     SmallFile::GENERATION.write(env, &generation.to_le_bytes()).await
 }
 

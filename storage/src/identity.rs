@@ -24,7 +24,7 @@
 
 use crate::disk::create_dir_durably;
 use crate::envelope::{Envelope, EnvelopeError};
-use crate::error::StorageError;
+use crate::error::{Result, StorageError};
 use crate::field::{Fields, join};
 use bytes::Bytes;
 use mooseng_core::env::{DiskError, Env, OpenMode, open_if_exists, remove_if_exists};
@@ -92,7 +92,7 @@ impl Identity {
     pub const MAGIC: &[u8; 8] = IDENTITY.magic;
 
     /// Writes the identity file into `directory`. Refused if it already has one.
-    pub async fn format(&self, env: &Env, directory: &str, role: Role) -> Result<(), StorageError> {
+    pub async fn format(&self, env: &Env, directory: &str, role: Role) -> Result<()> {
         let disk = env.disk();
         if !directory.is_empty() {
             create_dir_durably(env, directory).await?;
@@ -115,7 +115,7 @@ impl Identity {
     }
 
     /// Reads the identity of `directory`. Refused if it belongs to a server of another role.
-    pub async fn read(env: &Env, directory: &str, role: Role) -> Result<Self, StorageError> {
+    pub async fn read(env: &Env, directory: &str, role: Role) -> Result<Self> {
         let path = join(directory, NAME);
         let Some(file) = open_if_exists(env, &path).await? else {
             return Err(StorageError::Absent { file: path });
@@ -217,15 +217,15 @@ mod tests {
 
     const IDENTITY_ONE: Identity = Identity { cluster: ClusterId(0xc1), server: ServerId(3) };
 
-    fn format(machine: &TestMachine, faults: Faults) -> MachineEnd<Result<(), StorageError>> {
+    fn format(machine: &TestMachine, faults: Faults) -> MachineEnd<Result<()>> {
         machine.run(faults, IDENTITY_ONE.format(&machine.env(), "", Role::Metadata))
     }
 
-    fn read_as(machine: &TestMachine, role: Role) -> Result<Identity, StorageError> {
+    fn read_as(machine: &TestMachine, role: Role) -> Result<Identity> {
         machine.finish(Identity::read(&machine.env(), "", role))
     }
 
-    fn read(machine: &TestMachine) -> Result<Identity, StorageError> {
+    fn read(machine: &TestMachine) -> Result<Identity> {
         read_as(machine, Role::Metadata)
     }
 

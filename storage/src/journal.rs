@@ -23,7 +23,7 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
-use crate::error::StorageError;
+use crate::error::Result;
 use bytes::Bytes;
 use mooseng_core::env::Env;
 use shared::{JournalRequest, JournalShared};
@@ -139,7 +139,7 @@ impl Journal {
         &self,
         stream: StreamId,
         records: Vec<Bytes>,
-    ) -> impl Future<Output = Result<Position, StorageError>> + Send + 'static {
+    ) -> impl Future<Output = Result<Position>> + Send + 'static {
         let report = self.hook.clone().map(|hook| (hook, records.clone()));
         let appended = self.shared.submit(JournalRequest::Records { stream, records });
         async move {
@@ -172,7 +172,7 @@ impl Journal {
 
     /// Durably records that the groups have handled the tail reported by `open`. Once this returns, later
     /// opens no longer report it.
-    pub async fn resolve_tail(&self) -> Result<(), StorageError> {
+    pub async fn resolve_tail(&self) -> Result<()> {
         self.shared.submit(JournalRequest::ResolveTail).await.map(drop)
     }
 }

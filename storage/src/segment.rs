@@ -4,7 +4,7 @@
 //! overwrites allocated space. Recovery reads them in full.
 
 use crate::envelope::UNREADABLE;
-use crate::error::StorageError;
+use crate::error::{Result, StorageError};
 use crate::field::is_zero;
 use bytes::{Bytes, BytesMut};
 use mooseng_core::env::{DiskError, Env, File};
@@ -50,7 +50,7 @@ pub(crate) fn index_of(name: &str, suffix: &str) -> Option<u64> {
 }
 
 /// Validates the `sector_bytes` setting.
-pub(crate) fn check_sector_bytes(sector: u32) -> Result<(), StorageError> {
+pub(crate) fn check_sector_bytes(sector: u32) -> Result<()> {
     if sector.is_power_of_two() && (SECTOR_BYTES_MIN..=SECTOR_BYTES_MAX).contains(&sector) {
         return Ok(());
     }
@@ -73,12 +73,7 @@ pub(crate) fn new_id(env: &Env, purpose: &'static str, directory: &str) -> [u8; 
 
 /// Writes the header and zero-fills up to `length`. Calls `on_sync` after each sync on the way. The caller must sync
 /// the end.
-pub(crate) async fn fill(
-    file: &Arc<dyn File>,
-    header: &[u8],
-    length: u64,
-    on_sync: impl Fn(),
-) -> Result<(), StorageError> {
+pub(crate) async fn fill(file: &Arc<dyn File>, header: &[u8], length: u64, on_sync: impl Fn()) -> Result<()> {
     assert!(header.len() as u64 <= length.min(PIECE_BYTES), "a header of {} bytes in {length}", header.len());
     static ZEROS: LazyLock<Bytes> = LazyLock::new(|| vec![0; PIECE_BYTES as usize].into());
     let mut offset = length.min(PIECE_BYTES);
@@ -100,7 +95,7 @@ pub(crate) async fn fill(
 
 /// Reads a range, filling unreadable sectors and bytes past the end of the file with `UNREADABLE`. A failed
 /// read is bisected down to the bad sectors, so a few of them cost a few reads in a file of any size.
-pub(crate) async fn read(file: &Arc<dyn File>, offset: u64, length: u64) -> Result<Bytes, StorageError> {
+pub(crate) async fn read(file: &Arc<dyn File>, offset: u64, length: u64) -> Result<Bytes> {
     let mut image = BytesMut::with_capacity(length as usize);
     read_pieces(file, offset, length, |bytes| image.extend_from_slice(bytes)).await?;
     assert_eq!(image.len() as u64, length, "every byte of the range is accounted for");
@@ -108,7 +103,7 @@ pub(crate) async fn read(file: &Arc<dyn File>, offset: u64, length: u64) -> Resu
 }
 
 /// Like [`read`] for a whole segment, but leaves out most of the zeros at its end. Keeps whole sectors.
-pub(crate) async fn read_used(file: &Arc<dyn File>, length: u64) -> Result<Bytes, StorageError> {
+pub(crate) async fn read_used(file: &Arc<dyn File>, length: u64) -> Result<Bytes> {
     const UNIT_BYTES: usize = SECTOR_BYTES_MAX as usize;
     let (mut image, mut offset) = (Vec::new(), 0);
     let add = |bytes: &[u8]| {
@@ -132,7 +127,7 @@ async fn read_pieces(
     mut offset: u64,
     length: u64,
     mut add: impl FnMut(&[u8]),
-) -> Result<(), StorageError> {
+) -> Result<()> {
     let end = offset + length;
     let mut retries: Vec<u64> = Vec::new();
     while offset < end {

@@ -1,7 +1,7 @@
 //! The small files of a data directory that are replaced as a whole. Each is one envelope (see `envelope`).
 
 use crate::envelope::{ENVELOPE_BYTES, Envelope};
-use crate::error::StorageError;
+use crate::error::{Result, StorageError};
 use mooseng_core::env::{Env, OpenMode, open_if_exists, remove_if_exists};
 
 const BYTES_MAX: usize = 4 << 20;
@@ -24,7 +24,7 @@ impl SmallFile {
     }
 
     /// Reads and decodes the body. `None` if there is no file.
-    pub async fn read<T>(self, env: &Env, decode: fn(&[u8]) -> Option<T>) -> Result<Option<T>, StorageError> {
+    pub async fn read<T>(self, env: &Env, decode: fn(&[u8]) -> Option<T>) -> Result<Option<T>> {
         let Some(file) = open_if_exists(env, self.0.name).await? else { return Ok(None) };
         let length = file.length().await?.min(BYTES_MAX as u64);
         let bytes = file.read_at(0, length as usize).await?;
@@ -34,7 +34,7 @@ impl SmallFile {
     }
 
     /// Replaces the file atomically and durably.
-    pub async fn write(self, env: &Env, body: &[u8]) -> Result<(), StorageError> {
+    pub async fn write(self, env: &Env, body: &[u8]) -> Result<()> {
         let new_name = format!("{}.new", self.0.name);
         if body.len() + ENVELOPE_BYTES > BYTES_MAX {
             return Err(StorageError::Refused {
@@ -51,7 +51,7 @@ impl SmallFile {
     }
 
     /// Removes the file durably.
-    pub async fn remove(self, env: &Env) -> Result<(), StorageError> {
+    pub async fn remove(self, env: &Env) -> Result<()> {
         remove_if_exists(env, self.0.name).await?;
         Ok(env.disk().sync_dir("").await?)
     }

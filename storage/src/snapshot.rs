@@ -27,7 +27,7 @@ pub use reader::SnapshotReader;
 pub use writer::SnapshotWriter;
 
 use crate::disk::create_dir_durably;
-use crate::error::StorageError;
+use crate::error::Result;
 use crate::field::join;
 use crate::segment::index_of;
 use mooseng_core::env::{Env, list_if_exists, remove_if_exists};
@@ -45,13 +45,13 @@ fn partial_path(directory: &str, index: u64) -> String {
 }
 
 /// Creates the directory if needed and removes partial snapshots. Call it once, before the first writer.
-pub async fn open_directory(env: &Env, directory: &str) -> Result<(), StorageError> {
+pub async fn open_directory(env: &Env, directory: &str) -> Result<()> {
     create_dir_durably(env, directory).await?;
     remove_unfinished(env, directory).await
 }
 
 /// Removes all partial snapshots, if the directory exists. An active writer may fail as a result.
-pub async fn remove_unfinished(env: &Env, directory: &str) -> Result<(), StorageError> {
+pub async fn remove_unfinished(env: &Env, directory: &str) -> Result<()> {
     let names = list_if_exists(env, directory).await?;
     for name in names.iter().filter(|name| index_of(name, PARTIAL_SUFFIX).is_some()) {
         // An active writer may have renamed or discarded the file since the listing.
@@ -69,12 +69,12 @@ pub async fn discard(env: &Env, directory: &str, index: u64) {
 }
 
 /// The indexes of the finished snapshots, in order.
-pub async fn list(env: &Env, directory: &str) -> Result<Vec<u64>, StorageError> {
+pub async fn list(env: &Env, directory: &str) -> Result<Vec<u64>> {
     Ok(list_if_exists(env, directory).await?.iter().filter_map(|name| index_of(name, SUFFIX)).collect())
 }
 
 /// Removes a snapshot if it exists. Open readers keep working. The removal is not synced: at worst an old
 /// snapshot reappears after a crash.
-pub async fn remove(env: &Env, directory: &str, index: u64) -> Result<(), StorageError> {
+pub async fn remove(env: &Env, directory: &str, index: u64) -> Result<()> {
     Ok(remove_if_exists(env, &path(directory, index)).await?)
 }

@@ -7,7 +7,7 @@
 use super::layout::SegmentHeader;
 use super::shared::{AllocatorJob, JournalShared, Segment};
 use super::{JournalConfig, Position};
-use crate::error::StorageError;
+use crate::error::{Result, StorageError};
 use crate::field::join;
 use crate::segment::{fill, segment_name};
 use mooseng_core::env::{DiskError, Env, File, OpenMode, open_if_exists, sleep};
@@ -53,7 +53,7 @@ impl Allocator {
         base: Position,
         proven: Position,
         disk_full: &mut bool,
-    ) -> Result<(), StorageError> {
+    ) -> Result<()> {
         if self.env.buggify("journal prepares late") {
             sleep(&self.env, Duration::from_millis(50)).await;
         }
@@ -67,7 +67,7 @@ impl Allocator {
     }
 
     /// An idle group releases many segments at once. Appends must not wait until all are gone.
-    async fn retire(&self, sequences: &[u64], disk_full: &mut bool) -> Result<(), StorageError> {
+    async fn retire(&self, sequences: &[u64], disk_full: &mut bool) -> Result<()> {
         for (retired, sequence) in sequences.iter().enumerate() {
             if retired >= RETIRED_FIRST
                 && !*disk_full
@@ -104,7 +104,7 @@ pub(super) async fn try_prepare(
     directory: &str,
     header: &SegmentHeader,
     disk_full: &mut bool,
-) -> Result<Option<Arc<dyn File>>, StorageError> {
+) -> Result<Option<Arc<dyn File>>> {
     match prepare(env, directory, header).await {
         Ok(file) => {
             if std::mem::take(disk_full) {
@@ -125,11 +125,7 @@ pub(super) async fn try_prepare(
 }
 
 /// Prepares a segment; when this returns it and its name are durable.
-pub(super) async fn prepare(
-    env: &Env,
-    directory: &str,
-    header: &SegmentHeader,
-) -> Result<Arc<dyn File>, StorageError> {
+pub(super) async fn prepare(env: &Env, directory: &str, header: &SegmentHeader) -> Result<Arc<dyn File>> {
     let disk = env.disk();
     let spare = join(directory, SPARE);
     let (file, reused) = match open_if_exists(env, &spare).await? {
@@ -155,7 +151,7 @@ pub(super) async fn prepare(
 ///
 /// The rename must be durable before the file is overwritten. Otherwise recovery could find the old name with
 /// new contents and treat that as damage.
-pub(super) async fn retire(env: &Env, directory: &str, sequence: u64) -> Result<(), StorageError> {
+pub(super) async fn retire(env: &Env, directory: &str, sequence: u64) -> Result<()> {
     let disk = env.disk();
     let name = join(directory, &segment_name(sequence));
     let spare = join(directory, SPARE);

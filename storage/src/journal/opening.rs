@@ -9,7 +9,7 @@ use super::writer::Writer;
 use super::{Journal, JournalConfig, JournalRecord, Position, Recovered, Tail};
 use crate::disk::create_dir_durably;
 use crate::envelope::EnvelopeError;
-use crate::error::StorageError;
+use crate::error::{Result, StorageError};
 use crate::field::join;
 use crate::segment::{
     SECTOR_BYTES_MIN, SEGMENT_BYTES_MAX, check_sector_bytes, new_id, read, read_used, segment_name,
@@ -24,7 +24,7 @@ use std::sync::Arc;
 const SEGMENT_BYTES_MIN: u64 = 8 << 10;
 
 impl JournalConfig {
-    fn check(&self) -> Result<(), StorageError> {
+    fn check(&self) -> Result<()> {
         let refuse = |field, why: String| Err(StorageError::Config { field, why });
         let sector = self.sector_bytes;
         check_sector_bytes(sector)?;
@@ -44,7 +44,7 @@ impl JournalConfig {
 
 impl Journal {
     /// Creates `directory` and an empty journal in it. Refused if a journal exists there.
-    pub async fn format(env: &Env, directory: &str, config: &JournalConfig) -> Result<(), StorageError> {
+    pub async fn format(env: &Env, directory: &str, config: &JournalConfig) -> Result<()> {
         config.check()?;
         create_dir_durably(env, directory).await?;
         if let Some(name) = env.disk().list(directory).await?.iter().find(|name| sequence_of(name).is_some())
@@ -65,11 +65,7 @@ impl Journal {
     ///
     /// The journal accepts appends even if the tail is not clean. Later opens report the same tail until
     /// [`Journal::resolve_tail`] has returned.
-    pub async fn open(
-        env: &Env,
-        directory: &str,
-        config: JournalConfig,
-    ) -> Result<(Self, Recovered), StorageError> {
+    pub async fn open(env: &Env, directory: &str, config: JournalConfig) -> Result<(Self, Recovered)> {
         Self::open_checked(env, directory, config, |_| Ok(())).await
     }
 
@@ -79,8 +75,8 @@ impl Journal {
         env: &Env,
         directory: &str,
         config: JournalConfig,
-        check: impl FnOnce(&[JournalRecord]) -> Result<(), StorageError> + Send,
-    ) -> Result<(Self, Recovered), StorageError> {
+        check: impl FnOnce(&[JournalRecord]) -> Result<()> + Send,
+    ) -> Result<(Self, Recovered)> {
         config.check()?;
         let mut opening = JournalOpening::read(env, directory, config).await?;
         let found = std::mem::take(&mut opening.found);
@@ -142,7 +138,7 @@ struct JournalOpening<'a> {
 }
 
 impl<'a> JournalOpening<'a> {
-    async fn read(env: &'a Env, directory: &'a str, config: JournalConfig) -> Result<Self, StorageError> {
+    async fn read(env: &'a Env, directory: &'a str, config: JournalConfig) -> Result<Self> {
         let names = list_if_exists(env, directory).await?;
         let sequences: Vec<u64> = names.iter().filter_map(|name| sequence_of(name)).collect();
         let Some(last) = sequences.last().copied() else {
@@ -186,7 +182,7 @@ impl<'a> JournalOpening<'a> {
     }
 
     /// Reads one segment. Returns the fault if its header is invalid.
-    async fn read_segment(&mut self, sequence: u64) -> Result<Option<EnvelopeError>, StorageError> {
+    async fn read_segment(&mut self, sequence: u64) -> Result<Option<EnvelopeError>> {
         let path = self.path(sequence);
         let file = self.env.disk().open(&path, OpenMode::Existing).await?;
         let length = file.length().await?;
@@ -215,7 +211,7 @@ impl<'a> JournalOpening<'a> {
     }
 
     /// Checks that a valid header belongs to this journal and to this file.
-    fn check(&mut self, path: &str, sequence: u64, header: &SegmentHeader) -> Result<(), StorageError> {
+    fn check(&mut self, path: &str, sequence: u64, header: &SegmentHeader) -> Result<()> {
         let refuse = |why: String, remedy| Err(StorageError::Refused { file: path.to_owned(), why, remedy });
         if self.headers.is_empty() {
             self.journal = header.journal;
@@ -231,7 +227,7 @@ impl<'a> JournalOpening<'a> {
 
     /// Removes unused segments whose sizes differ from the configuration. Removes the last one first, so that
     /// a crash leaves no gap.
-    async fn remove_mismatched_spares(&mut self, analysis: &mut Analysis) -> Result<(), StorageError> {
+    async fn remove_mismatched_spares(&mut self, analysis: &mut Analysis) -> Result<()> {
         let wanted = (self.config.segment_bytes, self.config.sector_bytes);
         let fits = |header: &SegmentHeader| (header.segment_bytes, header.sector_bytes) == wanted;
         if analysis.pristine.iter().all(|sequence| fits(&self.headers[sequence])) {
@@ -248,7 +244,7 @@ impl<'a> JournalOpening<'a> {
     }
 
     /// Makes the recovery result durable and starts the tasks.
-    async fn activate(mut self, analysis: Analysis, mut retire: Vec<u64>) -> Result<Journal, StorageError> {
+    async fn activate(mut self, analysis: Analysis, mut retire: Vec<u64>) -> Result<Journal> {
         let mut pristine: VecDeque<u64> = analysis.pristine.iter().copied().collect();
         self.env.disk().sync_dir(self.directory).await?;
         self.rewrite_unproven(&analysis).await?;
@@ -320,7 +316,7 @@ impl<'a> JournalOpening<'a> {
     ///
     /// They may exist only in the page cache, which marks pages clean after a failed write-back. They must be
     /// durable before any reply depends on them.
-    async fn rewrite_unproven(&self, analysis: &Analysis) -> Result<(), StorageError> {
+    async fn rewrite_unproven(&self, analysis: &Analysis) -> Result<()> {
         let Some(active) = analysis.active else { return Ok(()) };
         let (header, file) = (&self.headers[&active], &self.files[&active]);
         let from = analysis.proven.max(header.data_start());
@@ -338,7 +334,7 @@ impl<'a> JournalOpening<'a> {
 
     /// Prepares a segment, after retiring the unneeded segments in `free` to reclaim space. If the disk is
     /// still full, waits as the allocator does: failing would require a server restart.
-    async fn prepare(&mut self, free: Vec<u64>, proven: Position) -> Result<u64, StorageError> {
+    async fn prepare(&mut self, free: Vec<u64>, proven: Position) -> Result<u64> {
         for sequence in free {
             allocator::retire(self.env, self.directory, sequence).await?;
         }
@@ -362,12 +358,7 @@ impl<'a> JournalOpening<'a> {
 
     /// Starts segment `fresh` with a resume batch, which abandons everything from `log_end` on and persists
     /// the tail issue. The abandoned bytes stay on disk.
-    async fn resume(
-        &self,
-        fresh: u64,
-        log_end: Position,
-        state: &JournalState,
-    ) -> Result<Position, StorageError> {
+    async fn resume(&self, fresh: u64, log_end: Position, state: &JournalState) -> Result<Position> {
         let (header, file) = (&self.headers[&fresh], &self.files[&fresh]);
         let mut encoder = BatchEncoder::new(header, header.data_start(), log_end, 0);
         encoder.resume();

@@ -6,7 +6,7 @@ use super::batcher;
 use super::layout::SegmentHeader;
 use super::pins::Pins;
 use super::{JournalConfig, Position, StreamId};
-use crate::error::StorageError;
+use crate::error::{Result, StorageError};
 use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::env::{Env, File};
@@ -19,7 +19,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-pub(super) type Outcome = Result<Position, StorageError>;
+pub(super) type Outcome = Result<Position>;
 
 /// Number of segments to prepare in advance.
 const PREPARED_SEGMENTS: usize = 1;
@@ -175,7 +175,7 @@ impl JournalShared {
         async move { queued?.await.unwrap_or_else(|_| Err(stopped("it closed before the sync"))) }
     }
 
-    fn push(&self, request: JournalRequest) -> Result<oneshot::Receiver<Outcome>, StorageError> {
+    fn push(&self, request: JournalRequest) -> Result<oneshot::Receiver<Outcome>> {
         let bytes = match &request {
             JournalRequest::Records { records, .. } => batcher::append_bytes(records),
             JournalRequest::ResolveTail => 0,

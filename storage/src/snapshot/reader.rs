@@ -6,7 +6,7 @@ use super::layout::{
 };
 use super::{Manifest, path};
 use crate::envelope::EnvelopeError;
-use crate::error::StorageError;
+use crate::error::{Result, StorageError};
 use bytes::{Bytes, BytesMut};
 use mooseng_core::env::{DiskError, Env, File, open_if_exists};
 use mooseng_core::{plant, probe};
@@ -25,7 +25,7 @@ pub struct SnapshotReader {
 
 impl SnapshotReader {
     /// Reads the whole snapshot from the disk itself.
-    pub async fn verify(env: &Env, directory: &str, index: u64) -> Result<(), StorageError> {
+    pub async fn verify(env: &Env, directory: &str, index: u64) -> Result<()> {
         if let Some(file) = open_if_exists(env, &path(directory, index)).await? {
             file.uncache(0, 0).await;
         }
@@ -35,7 +35,7 @@ impl SnapshotReader {
     }
 
     /// Opens the snapshot at `index` and returns its manifest. Blocks are verified as they are read.
-    pub async fn open(env: &Env, directory: &str, index: u64) -> Result<(Self, Manifest), StorageError> {
+    pub async fn open(env: &Env, directory: &str, index: u64) -> Result<(Self, Manifest)> {
         let path = path(directory, index);
         let Some(file) = open_if_exists(env, &path).await? else {
             return Err(StorageError::Absent { file: path });
@@ -72,7 +72,7 @@ impl SnapshotReader {
 
     /// Returns the next piece of the image, or `None` at the end, after verifying the root hash. The caller
     /// must not trust the image before it gets `None`.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, StorageError> {
+    pub async fn next(&mut self) -> Result<Option<Bytes>> {
         if self.next == self.offsets.blocks() {
             if self.hasher.finalize() != self.root {
                 return Err(damaged(&self.path, "its blocks are intact but do not match the root hash"));
@@ -86,7 +86,7 @@ impl SnapshotReader {
     }
 
     /// Reads and verifies `len` bytes of the image at `offset`. Returns fewer only at its end.
-    pub async fn read_at(&self, offset: u64, len: usize) -> Result<Bytes, StorageError> {
+    pub async fn read_at(&self, offset: u64, len: usize) -> Result<Bytes> {
         let end = offset.saturating_add(len as u64).min(self.offsets.bytes);
         if offset >= end {
             return Ok(Bytes::new());
@@ -105,7 +105,7 @@ impl SnapshotReader {
         Ok(bytes.freeze().slice(skip..skip + wanted))
     }
 
-    async fn block(&self, number: u64) -> Result<Bytes, StorageError> {
+    async fn block(&self, number: u64) -> Result<Bytes> {
         let length = self.offsets.block_bytes(number) + BLOCK_HEADER_BYTES;
         let block = read(&self.file, &self.path, self.offsets.block(number), length).await?;
         decode_block(number, &block).ok_or_else(|| {
@@ -120,7 +120,7 @@ fn damaged(path: &str, why: &str) -> StorageError {
 }
 
 /// Reads a range and reports I/O errors as damage.
-async fn read(file: &Arc<dyn File>, path: &str, offset: u64, len: usize) -> Result<Bytes, StorageError> {
+async fn read(file: &Arc<dyn File>, path: &str, offset: u64, len: usize) -> Result<Bytes> {
     file.read_at(offset, len).await.map_err(|error| match error {
         DiskError::Io { what, .. } if plant!("unreadable-snapshot-sector-not-damage", true, false) => {
             damaged(path, &what)

@@ -2,7 +2,7 @@
 
 use super::layout::{BLOCK_BYTES, BLOCK_HEADER_BYTES, Footer, META_BYTES_MAX, SnapshotHeader, encode_block};
 use super::{Manifest, partial_path, path};
-use crate::error::StorageError;
+use crate::error::{Result, StorageError};
 use bytes::{Buf, Bytes};
 use mooseng_core::env::{Env, File, OpenMode, remove_if_exists};
 use mooseng_core::id::GroupId;
@@ -38,7 +38,7 @@ impl SnapshotWriter {
         index: u64,
         term: u64,
         meta: Bytes,
-    ) -> Result<Self, StorageError> {
+    ) -> Result<Self> {
         if meta.len() > META_BYTES_MAX {
             return Err(StorageError::TooLarge { bytes: meta.len(), bytes_max: META_BYTES_MAX });
         }
@@ -64,7 +64,7 @@ impl SnapshotWriter {
     }
 
     /// Appends a piece of any length to the image.
-    pub async fn write(&mut self, mut piece: Bytes) -> Result<(), StorageError> {
+    pub async fn write(&mut self, mut piece: Bytes) -> Result<()> {
         self.hasher.update(&piece);
         self.bytes += piece.len() as u64;
         let whole = (self.rest.len() + piece.len()) / BLOCK_BYTES;
@@ -82,7 +82,7 @@ impl SnapshotWriter {
     }
 
     /// Makes the snapshot durable under its name.
-    pub async fn finish(mut self) -> Result<Manifest, StorageError> {
+    pub async fn finish(mut self) -> Result<Manifest> {
         let mut end = Vec::new();
         if !self.rest.is_empty() {
             self.block(&[], &mut end);
@@ -110,7 +110,7 @@ impl SnapshotWriter {
         self.rest.clear();
     }
 
-    async fn put(&mut self, bytes: Vec<u8>) -> Result<(), StorageError> {
+    async fn put(&mut self, bytes: Vec<u8>) -> Result<()> {
         let length = bytes.len();
         self.file.write_at(self.written, bytes.into()).await?;
         self.written += length as u64;
