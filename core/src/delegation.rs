@@ -7,11 +7,10 @@
 //!
 //! A *spare* is the delegation of a directory that does not exist yet. A local mkdir takes its id.
 
-use crate::extent::{FileExtent, NewSlice};
 use crate::id::{GroupId, IdKind, InodeId, Slot};
 use crate::key::{KeyVersion, WrappedKey};
 use crate::namespace::rules::permission::STICKY;
-use crate::namespace::{Attr, AttrChange, Caller, Op, Refusal};
+use crate::namespace::{Attr, AttrChange, Caller, FileExtent, NewSlice, Op, Refusal};
 use crate::owner::OwnerFilter;
 use crate::time::WallTime;
 use crate::{fields, plant};

@@ -31,8 +31,7 @@ pub use xattr::{
 
 use crate::class::FileClass;
 use crate::delegation::{BatchAnswer, LocalBatch};
-use crate::history::Retention;
-use crate::history::View;
+use crate::history::{Retention, View};
 use crate::id::{InodeId, SessionId, SliceId, Slot};
 use crate::time::WallTime;
 use bytes::Bytes;

@@ -28,7 +28,6 @@ use bytes::Bytes;
 use mooseng_core::env::Env;
 use shared::{JournalRequest, JournalShared};
 use std::fmt;
-use std::future::Future;
 use std::sync::Arc;
 
 /// The file that exists beside a journal while the server replaces it.

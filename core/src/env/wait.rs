@@ -3,7 +3,6 @@
 use super::Env;
 use crate::time::Instant;
 use futures::future::{Either, select};
-use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

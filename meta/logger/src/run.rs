@@ -3,9 +3,8 @@
 use crate::announce::announce_to;
 use crate::archive::ArchiveError;
 use crate::archiver::Archiver;
-use crate::audit;
 use crate::events::EventStore;
-use crate::{Context, feed, points};
+use crate::{Context, audit, feed, points};
 use futures::future::{Either, join3, select};
 use mooseng_core::env::{Address, DiskError, Listener, sleep};
 use mooseng_core::id::ClusterId;

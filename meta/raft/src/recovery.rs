@@ -2,9 +2,8 @@
 //! the caller checks that the snapshot they refer to exists.
 
 use super::log::RaftLog;
-use super::members::Members;
 use super::records::{GroupCheckpoint, GroupRecord};
-use crate::records;
+use crate::{Members, records};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::plant;

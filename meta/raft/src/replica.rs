@@ -20,13 +20,12 @@ pub use output::{CommittedEntry, LeaderRefusal, Notice, OutgoingMessage, Output,
 
 use super::ambiguity::{Inquiry, InquiryAnswer, LogEnd};
 use super::check::{ReceiverState, RejectReason};
-use super::config::GroupConfig;
 use super::election::VotePromise;
 use super::lease::LeaderLease;
 use super::log::{Offer, RaftLog};
 use super::members::{MemberChange, Members, ReplicaLiveness, Roster};
 use super::recovery::{EntrySpan, RecoveredReplica};
-use crate::{check, election, records};
+use crate::{GroupConfig, check, election, records};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::time::Instant;

@@ -1,7 +1,6 @@
 //! Acknowledgements, the horizon, and the limits of the backlog.
 
-use crate::member::Member;
-use crate::{Result, require};
+use crate::{Member, Result, require};
 use mooseng_core::plant;
 use mooseng_core::time::Stamp;
 use mooseng_volume::{Change, ChangeId, Lag, MemberId, Mode, Records, RecordsMut, Vector, VolumeError};

@@ -3,8 +3,7 @@
 //! They are those of Raft, with full members as voters. Gateways run the timers and carry the messages.
 
 use crate::log::COUNT_MAX;
-use crate::member::Member;
-use crate::{Result, check, refuse_unless, require};
+use crate::{Member, Result, check, refuse_unless, require};
 use mooseng_core::id::RegionId;
 use mooseng_core::time::WallTime;
 use mooseng_core::{fields, plant};

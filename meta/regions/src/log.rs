@@ -1,7 +1,6 @@
 //! The change log: for each maker, its changes above the horizon. It is read in stamp order, which is causal.
 
-use crate::member::Member;
-use crate::{Result, check, malformed, refuse_unless, require};
+use crate::{Member, Result, check, malformed, refuse_unless, require};
 use mooseng_core::codec::Field;
 use mooseng_core::level::Level;
 use mooseng_core::time::{HybridClock, Stamp, WallTime};

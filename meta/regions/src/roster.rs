@@ -1,7 +1,6 @@
 //! The members of a volume, and the changes that alter them or their settings.
 
-use crate::member::Member;
-use crate::{Result, check, refuse_unless, require};
+use crate::{Member, Result, check, refuse_unless, require};
 use mooseng_core::fields;
 use mooseng_core::id::RegionId;
 use mooseng_core::identity::{Principal, Role};

@@ -1,8 +1,7 @@
 //! The `Admin` service: the health of the cluster, the files that it affects, sessions, settings and rebalancing.
 
-use super::chunk_servers::leads;
 use super::health::{RECORDS_MAX, members};
-use crate::chunk_servers::Follow;
+use crate::chunk_servers::{Follow, leads};
 use crate::groups::{Leader, Question, Share, question};
 use crate::{MetaServer, Result, Service};
 use mooseng_core::class::FileClass;

@@ -1,7 +1,6 @@
 //! Formats a data directory.
 
-use super::config::FormatConfig;
-use crate::{MetaServerError, disk};
+use crate::{FormatConfig, MetaServerError, disk};
 use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, SLOTS};
 use mooseng_meta_raft::driver::snapshots::write_image;

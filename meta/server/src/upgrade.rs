@@ -7,9 +7,8 @@ pub(crate) use restarts::CountSlices;
 pub(crate) use survey::{Survey, group_survey};
 pub use survey::{survey_answer, survey_question};
 
-use super::chunk_servers::{addresses, leads};
 use crate::Result;
-use crate::chunk_servers::Follow;
+use crate::chunk_servers::{Follow, addresses, leads};
 use crate::groups::Leaders;
 use crate::health::Health;
 use mooseng_core::env::Env;

@@ -1,17 +1,16 @@
 //! The requests that the file service takes, and their replies.
 
 use super::leases::{Grant, Recalls};
-use crate::FileStateMachine;
 use crate::exports::Requester;
 use crate::locks::deadlock::WaitEdge;
 use crate::locks::waits::WaitRequest;
-use crate::pause::BarrierStep;
 use crate::sessions::clients::{ClientRecord, ClientRecords};
 use crate::sessions::opens::{AttachTarget, OpenUpdate};
 use crate::slots::handover::HandoverStep;
 use crate::slots::redirect::planned_slot_moves;
 use crate::transaction::Message;
 use crate::volumes::VolumeCall;
+use crate::{BarrierStep, FileStateMachine};
 use mooseng_core::capability::PartRight;
 use mooseng_core::delegation::TenureStatus;
 use mooseng_core::id::{GroupId, InodeId, SessionId, SliceId, Slot, VolumeId};

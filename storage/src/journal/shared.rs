@@ -1,11 +1,9 @@
 //! State shared by the journal's handles, writer and allocator: the queue, the prepared segments and the
 //! wakers. The lock is held only briefly, never across an await.
 
-use super::Journal;
-use super::batcher;
 use super::layout::SegmentHeader;
 use super::pins::Pins;
-use super::{JournalConfig, Position, StreamId};
+use super::{Journal, JournalConfig, Position, StreamId, batcher};
 use crate::error::{Result, StorageError};
 use bytes::Bytes;
 use futures::channel::oneshot;

@@ -4,16 +4,14 @@
 //! When a write or a sync fails the server stops: what reached the disk is unknown, and a page
 //! cache that lost a write reports the error once and then forgets it.
 
-use super::batcher;
 use super::layout::{BatchEncoder, JournalState, TailIssue};
 use super::shared::{Item, JournalRequest, JournalShared, Outcome, Segment, Work};
-use super::{Position, StreamId};
+use super::{Position, StreamId, batcher};
 use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
 use mooseng_core::env::{DiskError, Env, sleep};
 use mooseng_core::{plant, probe};
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,8 +6,7 @@ use super::index::{Index, IndexEntry, Location};
 use super::layout::StoreSegmentHeader;
 use super::table::LargeFile;
 use super::table_cache::TableCache;
-use super::{Result, WriteOutcome};
-use super::{StoreConfig, StoreError, SyncCounts};
+use super::{Result, StoreConfig, StoreError, SyncCounts, WriteOutcome};
 use crate::error::StorageError;
 use crate::field::join;
 use crate::segment::segment_name;
@@ -22,7 +21,6 @@ use mooseng_core::id::PartId;
 use mooseng_core::random::{Rng, mix};
 use mooseng_core::sync::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, VecDeque};
-use std::future::Future;
 use std::sync::Arc;
 
 /// The store's subdirectory for large parts.

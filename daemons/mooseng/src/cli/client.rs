@@ -3,8 +3,7 @@
 use super::credential::{self, CREDENTIAL, METADATA};
 use super::failure::{CliError, Result};
 use super::members_file::MEMBERS_FILE;
-use super::ns::mounted;
-use super::ns::with_namespace;
+use super::ns::{mounted, with_namespace};
 use super::output::surface;
 use super::{SECTIONS, host, renewal, settings, up};
 use crate::credentials;

@@ -6,9 +6,8 @@ use super::mount::fstab;
 use clap::Command;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 const SETTINGS: &str = "Most flags are settings, which can also come from an environment variable or from the TOML \
                         file of --config, in this order of precedence. For example, --lost-after of mooseng server meta is \

@@ -3,10 +3,9 @@
 //! That depends on the servers' racks, so no index of a slot can list them. The leader checks each slice when it is
 //! placed or arrives. It checks all once after its election, and after a change of the disks or classes.
 
-use super::Failures;
-use super::assigned_parts;
 use super::misplaced::Misplaced;
 use super::targets::{Candidates, Targets};
+use super::{Failures, assigned_parts};
 use crate::placements::Placements;
 use mooseng_core::class::Classes;
 use mooseng_core::id::SliceId;

@@ -1,7 +1,6 @@
 //! Configuration of a group's task, and its validation.
 
-use crate::config::GroupConfig;
-use crate::stream;
+use crate::{GroupConfig, stream};
 use mooseng_core::id::ReplicaId;
 use mooseng_core::level::LevelRange;
 use std::time::Duration;

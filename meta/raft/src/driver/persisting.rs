@@ -7,7 +7,6 @@ use bytes::Bytes;
 use mooseng_core::env::sleep;
 use mooseng_storage::{Position, StorageError};
 use std::collections::VecDeque;
-use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;

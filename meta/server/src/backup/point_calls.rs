@@ -1,8 +1,7 @@
 //! The leaders' side of restore points. [`super::points`] makes these calls.
 
-use super::service::share;
 use crate::Result;
-use crate::backup::service::BackupService;
+use crate::backup::service::{BackupService, share};
 use mooseng_core::id::GroupId;
 use mooseng_core::time::WallTime;
 use mooseng_meta_state::backup::points::{GroupMark, Point, PointCommand};

@@ -2,9 +2,8 @@
 //!
 //! Both go straight to all servers, so they need no quorum of the root group.
 
-use super::Leader;
 use crate::MetaServer;
-use crate::groups::Leaders;
+use crate::groups::{Leader, Leaders};
 use crate::upgrade::group_survey;
 use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::{GroupId, InodeId, ServerId};

@@ -1,7 +1,6 @@
 //! The first state of a cluster: its CA, its first hosts with their credentials, and a token for further ones.
 
-use super::CertificateConfig;
-use crate::{FormatConfig, MetaServerError, format};
+use crate::{CertificateConfig, FormatConfig, MetaServerError, format};
 use mooseng_core::env::{Address, Env, Secrets};
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::{

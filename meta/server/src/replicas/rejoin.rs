@@ -5,8 +5,7 @@
 //! snapshots and journal records stay until the new replica has a durable snapshot of its own. Until then,
 //! they may be the best copy that is left.
 
-use crate::hosts::reachability::is_wildcard;
-use crate::{MetaServer, MetaServerConfig};
+use crate::{MetaServer, MetaServerConfig, is_wildcard};
 use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId};

@@ -3,8 +3,7 @@
 use super::HostedReplica;
 use super::rejoin::{self, LostReplica};
 use crate::groups::layout;
-use crate::hosts::reachability::{Reachability, reachability};
-use crate::{MetaServer, MetaServerError, disk};
+use crate::{MetaServer, MetaServerError, Reachability, disk, reachability};
 use bytes::Bytes;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;

@@ -1,10 +1,8 @@
 //! Climbs from directories through the groups, one level in each round of calls.
 
-use super::calls::{Step, take_step};
-use super::failure::Failure;
 use crate::Result;
 use crate::groups::{Leader, question};
-use crate::snapshots::HistoryService;
+use crate::snapshots::{Failure, HistoryService, Step, take_step};
 use futures::future::join_all;
 use mooseng_core::history::{SnapshotNumber, View};
 use mooseng_core::id::{GroupId, InodeId};

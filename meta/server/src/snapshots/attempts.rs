@@ -1,10 +1,8 @@
 //! Takes the snapshots that wait at the root group's leader. One attempt runs at a time, and serves all of them. Each
 //! gets a number of its own, and the groups and volumes are raised to the last of these.
 
-use super::calls::take_step;
-use super::failure::Failure;
 use crate::barrier::{Barrier, Check, Purpose};
-use crate::snapshots::HistoryService;
+use crate::snapshots::{Failure, HistoryService, take_step};
 use crate::volumes::RaiseVolume;
 use futures::channel::oneshot;
 use futures::future::{join, join_all};

@@ -1,10 +1,9 @@
 //! What leaders ask one another about snapshots.
 
-use super::failure::Failure;
 use crate::Result;
 use crate::backup::STATE_COST_BYTES;
 use crate::groups::{FULL_QUEUE_PAUSE, Leader, Leaders, Leadership, Numbered, Question, question};
-use crate::snapshots::HistoryService;
+use crate::snapshots::{Failure, HistoryService};
 use futures::future::join_all;
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::id::{GroupId, VolumeId};

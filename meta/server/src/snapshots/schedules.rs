@@ -1,9 +1,8 @@
 //! Sets and lists schedules, and requests their snapshots. The catalog decides what is due, and what stays.
 
-use super::failure::Failure;
 use super::service::parse_path;
 use crate::Result;
-use crate::snapshots::HistoryService;
+use crate::snapshots::{Failure, HistoryService};
 use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_core::env::timeout;

@@ -1,9 +1,7 @@
 //! The `History` service.
 
 use super::attempts::{known_result, open_groups};
-use super::calls::{Step, take_step};
-use super::failure::Failure;
-use super::{ScheduledAttempts, SnapshotQueue};
+use super::{Failure, ScheduledAttempts, SnapshotQueue, Step, take_step};
 use crate::Result;
 use crate::backup::STATE_COST_BYTES;
 use crate::groups::{Leader, Leaders, question};

@@ -1,8 +1,7 @@
 //! The calls about a volume that need no log entry. None of them keeps the group from quiescing.
 
-use super::HELD_MAX;
-use super::cache::LostRange;
 use super::safety::Safety;
+use super::{HELD_MAX, LostRange};
 use crate::FileStateMachine;
 use crate::exports::{Gate, Requester};
 use mooseng_core::checksum::crc32c;

@@ -7,10 +7,9 @@
 //! A second rewrite replaces the alias, which ends with the slice's last reference. The old record ends like any other,
 //! so a backup may hold one under the first ID. Repair, inventories and garbage collection see only stored IDs.
 
-use super::recent::FileChange;
 use super::rules;
 use crate::apply::ApplyContext;
-use crate::{Data, Live, SliceTime, State, fields};
+use crate::{Data, FileChange, Live, SliceTime, State, fields};
 use mooseng_core::id::SliceId;
 use mooseng_core::namespace::{Answer, NewSlice, Outcome, Refusal, SliceInfo};
 use mooseng_core::probe;

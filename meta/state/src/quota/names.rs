@@ -4,9 +4,8 @@
 use super::totals::count_step;
 use crate::{Amount, EntryKey, EntryRecord, Inode, Namespace, Quotas, State, fields, hierarchy};
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::RenameMode;
 use mooseng_core::namespace::rules::links::NameChange;
-use mooseng_core::namespace::{FileKind, Name};
+use mooseng_core::namespace::{FileKind, Name, RenameMode};
 use mooseng_core::plant;
 use mooseng_meta_store::keyed_records;
 use mooseng_meta_store::tracked::OldValues;

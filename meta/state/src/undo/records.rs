@@ -4,9 +4,8 @@ use crate::{Inode, Keyed, Undo, fields};
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{InodeId, Slot, VolumeId};
 use mooseng_meta_store::by_slot::{BySlot, SlotKey, SlotSums, Summand};
-use mooseng_meta_store::keyed_records;
 use mooseng_meta_store::tree::Tree;
-use mooseng_meta_store::{slot_keys, summand};
+use mooseng_meta_store::{keyed_records, slot_keys, summand};
 use std::cmp::{Ordering, Reverse};
 
 /// The records of an inode are ordered from the newest to the oldest.

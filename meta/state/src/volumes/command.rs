@@ -1,10 +1,9 @@
 //! The log entries of gateways, operators and the leader for one volume. Each may arrive late or twice.
 
 use super::change::edited_by;
-use super::forward::decode_op;
 use super::load::Piece;
 use super::records::Number;
-use super::{Result, Volume, stop};
+use super::{Result, Volume, decode_op, stop};
 use crate::command::Reply;
 use crate::{Inode, SliceState, State, data, fields};
 use mooseng_core::extent::SIZE_MAX;

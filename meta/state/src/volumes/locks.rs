@@ -5,9 +5,8 @@
 //! - The home refuses the requests that a region has accepted before it merged the drop of its locks.
 //! - That merge raises the session's *lock epoch*, and the region refuses the requests that name an older one.
 
-use super::forward::decode_op;
 use super::records::Table;
-use super::{Result, View, Volume, malformed, require};
+use super::{Result, View, Volume, decode_op, malformed, require};
 use crate::locks::records::LockKey;
 use crate::{SlotSet, State};
 use bytes::Bytes;

@@ -1,15 +1,13 @@
 //! `mooseng server all`: a host without systemd, as in a container. It joins once, and then supervises its servers.
 
-use super::join;
 use crate::cli::client::parse_subcommand;
 use crate::cli::cluster::init;
 use crate::cli::failure::{CliError, Result, unless_missing};
-use crate::cli::host::{self, HostFiles, HostOptions, failure_at};
+use crate::cli::host::{self, HostFiles, HostOptions, failure_at, join};
 use crate::cli::process::{run_main, stop_signal};
 use crate::cli::up::supervisor::{ProcessSpec, Supervisor, SupervisorConfig};
 use crate::credentials::write_secret;
-use clap::ArgMatches;
-use clap::{Args, ValueHint};
+use clap::{ArgMatches, Args, ValueHint};
 use mooseng_machine::stderr;
 use mooseng_net::hosts::Token;
 use std::ffi::OsString;

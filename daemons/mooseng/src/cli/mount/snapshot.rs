@@ -6,9 +6,8 @@ use mooseng_client::mount::{FsError, Mount};
 use mooseng_core::namespace::{Name, Refusal};
 use mooseng_fuse::Subtree;
 use mooseng_machine::RealEnv;
-use mooseng_net::history::SnapshotClient;
+use mooseng_net::history::{SnapshotClient, SnapshotRoot};
 use mooseng_net::hosts::LeaderRoute;
-use mooseng_net::proto::history::SnapshotRoot;
 use std::sync::Arc;
 
 /// `path` leads to the request's directory from the top of the export.

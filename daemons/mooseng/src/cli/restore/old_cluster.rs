@@ -12,10 +12,9 @@ use mooseng_net::proto::cluster::{ClusterClient, StatusReply, StatusRequest};
 use mooseng_net::rpc::{ChannelConfig, Channels};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 
 /// Holds an [`OldCluster`] as JSON, in the data directory.
 pub(in crate::cli) const FILE: &str = "old-cluster";

@@ -6,9 +6,8 @@
 use super::super::failure::{CliError, Result, unless_missing};
 use crate::cli::host::check_empty;
 use crate::cli::new_store::{self, sync};
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 const FORMING: &str = "forming";
 const FORMED: &str = "formed";
