@@ -175,10 +175,8 @@ async fn describe(gateway: &Gateway, link: &Link, exchanged: &mut Exchanged) -> 
     }
     let hash = link.state().description_hash;
     let position = link.state().table;
-    if hash == exchanged.description_hash
-        && position <= view.position()
-        && view.peer(link.region) == exchanged.known.as_ref()
-    {
+    let is_current = hash == exchanged.description_hash && position <= view.position();
+    if is_current && view.peer(link.region) == exchanged.known.as_ref() {
         return Ok(());
     }
     let PeerReply::Description { table, contact, trusts } = link.call_any(&PeerRequest::Describe).await?

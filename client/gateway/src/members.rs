@@ -38,11 +38,8 @@ impl Observation {
         let is_behind =
             if new.vector == old.vector { new.safe < old.safe } else { old.vector.covers(&new.vector) };
         let is_older = step(&new) < step(old) || (step(&new) == step(old) && is_behind);
-        if is_older
-            && new.member == old.member
-            && new.phase == old.phase
-            && now.since(self.received_at) < REORDER_MAX
-        {
+        let is_same_role = new.member == old.member && new.phase == old.phase;
+        if is_older && is_same_role && now.since(self.received_at) < REORDER_MAX {
             return false;
         }
         let has_changed = new != *old;

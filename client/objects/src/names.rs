@@ -134,10 +134,8 @@ impl NameCache {
         from: &str,
     ) -> Option<Arc<Names>> {
         let cached = self.directories.get_mut(&directory)?;
-        if !versions.contains(&cached.version)
-            || cached.late_changes != late_changes
-            || !cached.names.covers(from)
-        {
+        let is_outdated = !versions.contains(&cached.version) || cached.late_changes != late_changes;
+        if is_outdated || !cached.names.covers(from) {
             return None;
         }
         self.uses += 1;

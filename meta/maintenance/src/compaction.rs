@@ -475,11 +475,8 @@ impl Planner {
             scope.add_file(self.inode);
         }
         let has_worker = can_join && region.iter().any(|extent| is_assigned(&self.assigned, extent.slice));
-        if can_join
-            && joined >= self.config.joins_min
-            && self.fragmented_count < self.config.found_max
-            && !has_worker
-        {
+        let is_fragmented = can_join && joined >= self.config.joins_min;
+        if is_fragmented && self.fragmented_count < self.config.found_max && !has_worker {
             self.fragmented_count += region.len();
             self.fragmented.push(region);
         } else {

@@ -266,11 +266,8 @@ impl HealthCounter {
     /// Counts up to `slices_max` more slices. Returns the last complete pass, if it is still valid.
     pub fn advance(&mut self, state: &State, view: &HealthView, slices_max: usize) -> Option<HealthPass> {
         let slots = (state.owned_slots().count(), state.layout.slot_gains());
-        if self.term != view.registry.term()
-            || self.servers != view.servers
-            || self.drains != view.drains.drains
-            || self.slots != slots
-        {
+        let has_other_servers = self.servers != view.servers || self.drains != view.drains.drains;
+        if self.term != view.registry.term() || has_other_servers || self.slots != slots {
             let (servers, drains) = (view.servers.clone(), view.drains.drains.clone());
             *self = Self { term: view.registry.term(), servers, drains, slots, ..Self::default() };
         }

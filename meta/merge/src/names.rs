@@ -89,10 +89,8 @@ impl Pass<'_> {
 
     fn is_displaced(&self, contest: &Contest<'_>, claim: &Claim) -> Result<bool> {
         let id = &claim.id;
-        if claim.is_copy
-            || !claim.displaced_in.is_disjoint(contest.union)
-            || contest.rivals.iter().rev().any(|rival| rival.displaces(id))
-        {
+        let has_lost = claim.is_copy || !claim.displaced_in.is_disjoint(contest.union);
+        if has_lost || contest.rivals.iter().rev().any(|rival| rival.displaces(id)) {
             return Ok(true);
         }
         for &directory in contest.union {

@@ -174,10 +174,8 @@ async fn give_up(volume: &Volume, source: RegionId, refused: &Progress, error: &
     }
     let home = volume.status_of(source).await?;
     // A home that is behind its follower has lost its own changes. It stops, and the follower keeps them.
-    if is_working_home(&home)
-        && home.progress.promised == own.promised
-        && home.progress.position >= own.position
-    {
+    let is_level = home.progress.promised == own.promised && home.progress.position >= own.position;
+    if is_working_home(&home) && is_level {
         if !is_dispensable(&status, &home, &volume.heard()) {
             let failure = Failure::unavailable(format!(
                 "more regions must catch up with {} before this copy is replaced; if they are lost, run \

@@ -231,11 +231,8 @@ impl Planner {
             let target = rules.due_target(live).filter(|target| rewrites.obstacles.permit(live, target));
             let wanted = target.map(|target| (slice.slot(), target));
             let is_other = scope.is_some() && wanted.is_some() && scope != wanted;
-            if is_other
-                || visited == config.scan_max
-                || slices.len() == slices_max
-                || bytes >= config.bytes_max
-            {
+            let is_full = slices.len() == slices_max || bytes >= config.bytes_max;
+            if is_other || visited == config.scan_max || is_full {
                 backlog.jobs_from = Some(slice);
                 break;
             }

@@ -13,11 +13,8 @@ const ROUNDS_MAX: usize = 8;
 impl<M: StateMachine> RaftGroup<M> {
     /// Starts a confirmation round for the waiting reads, unless the lease covers them.
     pub fn confirm_reads<R>(&mut self, reads: &mut ReadQueue<R>) {
-        if reads.waiting.is_empty()
-            || !self.leads()
-            || self.holds_lease()
-            || reads.unconfirmed.len() >= ROUNDS_MAX
-        {
+        let needs_round = !reads.waiting.is_empty() && self.leads() && !self.holds_lease();
+        if !needs_round || reads.unconfirmed.len() >= ROUNDS_MAX {
             return;
         }
         probe!("lease read refused");

@@ -123,10 +123,8 @@ impl Health {
             }
         };
         let beyond_repair = pass.counts.lost + pass.counts.short_of_servers;
-        if beyond_repair > 0
-            && beyond_repair == incomplete(&pass.counts)
-            && beyond_repair == self.count_trash_beyond_repair(input).await
-        {
+        let is_all_beyond_repair = beyond_repair > 0 && beyond_repair == incomplete(&pass.counts);
+        if is_all_beyond_repair && beyond_repair == self.count_trash_beyond_repair(input).await {
             pass.counts = SliceHealthCounts::default();
         }
         Ok(pass)

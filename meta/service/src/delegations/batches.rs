@@ -98,10 +98,8 @@ impl FileStateMachine {
                 || self.opens.has_other(session, *inode)
                 || self.lock_waits.has_other(session, *inode)
         };
-        if is_unknown
-            || directory.volume().is_some_and(|volume| leases.is_volume_touched(volume))
-            || inodes.iter().any(is_used)
-        {
+        let is_volume_touched = directory.volume().is_some_and(|volume| leases.is_volume_touched(volume));
+        if is_unknown || is_volume_touched || inodes.iter().any(is_used) {
             return false;
         }
         let is_free = plant!("grant-ignores-leases", leases.recall_for_grant(session, inodes, now), true);

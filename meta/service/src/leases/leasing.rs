@@ -470,10 +470,8 @@ impl FileStateMachine {
             return self.refuse_renewal(session, reply);
         }
         // Simulates several polls that each proposed to enable caching.
-        if poll.epoch == 0
-            && !self.is_full()
-            && self.group.env.buggify("agreed twice that a session may hold leases")
-        {
+        let may_agree = poll.epoch == 0 && !self.is_full();
+        if may_agree && self.group.env.buggify("agreed twice that a session may hold leases") {
             self.propose_own(CommandKind::SetCaching { sessions: vec![session], caches: true });
         }
         let has_news = polled == PollAction::Answer || self.delegations.has_news(session);

@@ -139,11 +139,8 @@ impl Eviction {
             state.extents_from(first, offset).take_while(|(file, _)| file.volume() == Some(volume));
         let mut sample = BTreeMap::<InodeId, u64>::new();
         for (file, extent) in extents.by_ref().take(SAMPLE_EXTENTS) {
-            if !state.is_remote(extent.slice)
-                && file != volume.held_file()
-                && !state.namespace.is_orphan(file)
-                && !state.is_hidden(file)
-            {
+            let is_named = !state.namespace.is_orphan(file) && !state.is_hidden(file);
+            if !state.is_remote(extent.slice) && file != volume.held_file() && is_named {
                 *sample.entry(file).or_default() += u64::from(extent.length);
             }
         }

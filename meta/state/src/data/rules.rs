@@ -96,11 +96,8 @@ fn is_well_formed(info: &NewSlice) -> bool {
 fn is_consistent(info: &NewSlice) -> bool {
     let is_sealed = info.format.key.is_some();
     let has_its_key = matches!((is_sealed, info.key), (true, Some(SliceSecret::Wrapped(_))) | (false, None));
-    if info.digest == Some(REMOTE_DIGEST)
-        || info.stored_as.is_some()
-        || info.plain_length == 0
-        || !has_its_key
-    {
+    let is_stand_in = info.digest == Some(REMOTE_DIGEST) || info.stored_as.is_some();
+    if is_stand_in || info.plain_length == 0 || !has_its_key {
         return false;
     }
     if info.is_inline() {

@@ -29,11 +29,8 @@ impl State {
                 let end = range.first.counter() + u64::from(range.count);
                 let is_reserved =
                     self.next_id(0, IdKind::File, slot).is_none_or(|next| end <= next.counter());
-                if range.count == 0
-                    || !is_reserved
-                    || !self.layout.owns_slot(slot)
-                    || self.namespace.inodes().contains(&range.first)
-                {
+                let is_used = self.namespace.inodes().contains(&range.first);
+                if range.count == 0 || !is_reserved || !self.layout.owns_slot(slot) || is_used {
                     return Err(format!("{directory} has ids that are not reserved for it: {range:?}"));
                 }
             }

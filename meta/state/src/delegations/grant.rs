@@ -62,11 +62,8 @@ impl State {
                     .delegating_member(volume)
                     .is_some_and(|member| is_forced || member.mode != Mode::Strong)
         });
-        if self.may_hold_more(session)
-            && self.delegations.holder(directory).is_none()
-            && may_write
-            && volume_allows
-        {
+        let is_free = self.delegations.holder(directory).is_none();
+        if self.may_hold_more(session) && is_free && may_write && volume_allows {
             self.coverable(session, directory, entries_left)
         } else {
             None

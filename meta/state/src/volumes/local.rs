@@ -99,10 +99,8 @@ impl Volume<'_> {
         {
             return Ok(Err(refusal));
         }
-        if op.shape().is_regional
-            || self.is_on_removed_file(op)
-            || (is_lock(op) && member.mode == Mode::Convergent)
-        {
+        let is_regional_lock = is_lock(op) && member.mode == Mode::Convergent;
+        if op.shape().is_regional || self.is_on_removed_file(op) || is_regional_lock {
             return self.execute_regionally(ctx, op);
         }
         match availability {

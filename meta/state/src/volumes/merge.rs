@@ -100,10 +100,8 @@ impl Volume<'_> {
                 Verdict::Early => break,
                 Verdict::Next => {
                     mooseng_meta_merge::validate(self.id, change)?;
-                    if work >= MERGE_WORK_MAX
-                        || self.work_left < reserve
-                        || !self.add_versions(member, change, deferred)?
-                    {
+                    let is_exhausted = work >= MERGE_WORK_MAX || self.work_left < reserve;
+                    if is_exhausted || !self.add_versions(member, change, deferred)? {
                         break;
                     }
                     let merged = mooseng_meta_merge::merge(self, &context(member), change)?;

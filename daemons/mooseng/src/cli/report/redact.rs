@@ -91,10 +91,8 @@ impl Redactor {
             let is_source_file = kept.ends_with(" panicked at ");
             // A failed assertion prints a name as a list of bytes.
             let is_bytes = word.contains('[') && (kept.contains(" left: ") || kept.contains(" right: "));
-            if word.contains('"')
-                || is_bytes
-                || (word.contains('/') && !is_source_file && !self.is_harmless(word))
-            {
+            let is_path = word.contains('/') && !is_source_file && !self.is_harmless(word);
+            if word.contains('"') || is_bytes || is_path {
                 let inode = line
                     .strip_suffix(')')
                     .and_then(|line| line.rsplit_once(" (inode ")?.1.parse::<u64>().ok());

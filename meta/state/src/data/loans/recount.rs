@@ -27,10 +27,8 @@ pub fn recount_loans(states: &mut [State]) -> Vec<SliceId> {
             continue;
         };
         let stored = shared.stored_id;
-        if !lender.data.may_borrow(slice)
-            && !lender.data.live.contains(&stored)
-            && !lender.data.garbage.contains(&stored)
-        {
+        let is_known = lender.data.live.contains(&stored) || lender.data.garbage.contains(&stored);
+        if !lender.data.may_borrow(slice) && !is_known {
             unplaced.push(stored);
         }
         lender.retain_slice(slice, *shared);
