@@ -151,10 +151,8 @@ impl Controller {
             Some(_) if source.as_deref() != claim.source.map(str::as_bytes) => "source",
             Some(bytes) => return Ok(bytes),
         };
-        Err(Status::already_exists(format!(
-            "{}: exists with another {other}; choose another name",
-            claim.name
-        )))
+        let name = claim.name;
+        Err(Status::already_exists(format!("{name}: exists with another {other}; choose another name")))
     }
 
     /// Returns the size of the new claim.

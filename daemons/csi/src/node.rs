@@ -194,10 +194,8 @@ impl Node {
     }
 
     fn not_served(&self) -> Status {
-        Status::unavailable(format!(
-            "{}: is not mounted; read the log of this node's mount",
-            self.mount.display()
-        ))
+        let mount = self.mount.display();
+        Status::unavailable(format!("{mount}: is not mounted; read the log of this node's mount"))
     }
 }
 

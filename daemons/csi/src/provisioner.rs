@@ -85,11 +85,8 @@ impl Provisioner {
         let bytes = self.controller.create(request).await?.volume.unwrap_or_default().capacity_bytes;
         let volume = plan::new_volume(claim, &class, bytes);
         self.volumes.create(&PostParams::default(), &volume).await.map_err(api_failure)?;
-        stderr::log(format_args!(
-            "{} is created for {}",
-            volume.name_any(),
-            describe(&claim.object_ref(&()))
-        ));
+        let owner = describe(&claim.object_ref(&()));
+        stderr::log(format_args!("{} is created for {owner}", volume.name_any()));
         Ok(())
     }
 

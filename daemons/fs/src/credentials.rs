@@ -66,10 +66,8 @@ pub fn encode(credential: &Credential) -> String {
     let own = [Pem::new(CERTIFICATE, &credential.certificate.0[..]), Pem::new(KEY, &credential.key.0[..])];
     let blocks: Vec<Pem> = own.into_iter().chain(authorities).collect();
     let comment = X509.read(&credential.certificate).map(|Claims { principal, validity, .. }| {
-        format!(
-            "# MooseNG credential of {principal}, valid until {}. Keep it secret.\n",
-            utc(validity.not_after)
-        )
+        let end = utc(validity.not_after);
+        format!("# MooseNG credential of {principal}, valid until {end}. Keep it secret.\n")
     });
     comment.unwrap_or_default()
         + &pem::encode_many_config(&blocks, EncodeConfig::new().set_line_ending(LineEnding::LF))

@@ -295,10 +295,8 @@ impl FreeSpace for Archiver {
         let backups = prune::backups(env).await.unwrap_or_default();
         let Some(first) = prune::first_on_full_disk(&backups) else { return false };
         probe!("a metalogger shortens its archive on a full disk");
-        env.note(Event::Note(format!(
-            "the disk is full, so the archive now begins with backup {}",
-            first.number
-        )));
+        let line = format!("the disk is full, so the archive now begins with backup {}", first.number);
+        env.note(Event::Note(line));
         prune::remove_before(env, first).await.is_ok()
     }
 }

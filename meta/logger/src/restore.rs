@@ -107,10 +107,8 @@ async fn replay_to_end(
         let defect = match playback.run(env, None).await {
             Err(error) => error.to_string(),
             Ok(Some(gap)) if !is_successor(gap.backup) => {
-                format!(
-                    "{}: is missing or damaged, and follows a gap",
-                    archive::FileKind::Backup.path(gap.backup)
-                )
+                let path = archive::FileKind::Backup.path(gap.backup);
+                format!("{path}: is missing or damaged, and follows a gap")
             }
             Ok(_) => return Ok((playback, Vec::new())),
         };

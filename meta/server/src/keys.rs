@@ -29,6 +29,10 @@ use std::time::Duration;
 const SPREAD_WAIT: Duration = Duration::from_secs(1);
 const SPREAD_PAUSE: Duration = Duration::from_millis(50);
 
+fn changed() -> Status {
+    Status::overloaded("the keys have changed meanwhile")
+}
+
 fn still_needed(KeyVersionStatus { name, version, replaced, .. }: &KeyVersionStatus, used: KeyUse) -> Status {
     let remedy = if used.held_slices == used.slices {
         "only backups or restore points hold them, so take a new backup and release the older ones; wait until the \
@@ -40,10 +44,8 @@ fn still_needed(KeyVersionStatus { name, version, replaced, .. }: &KeyVersionSta
     } else {
         format!("run `mooseng security key rotate {name} --rewrite` first")
     };
-    Status::invalid(format!(
-        "version: slices ({}) still need version {version} of {name}; {remedy}",
-        used.slices
-    ))
+    let slices = used.slices;
+    Status::invalid(format!("version: slices ({slices}) still need version {version} of {name}; {remedy}"))
 }
 
 /// The keys, with their use in the root group and in the `others`.
@@ -123,7 +125,7 @@ impl DataKeys {
             Reply::Refused(Refusal::NoSpace) => Err(Status::invalid(format!(
                 "a cluster keeps at most {KEY_VERSIONS_MAX} key versions; remove some with `mooseng security key destroy`"
             ))),
-            _ => Err(Status::overloaded("the keys have changed meanwhile")),
+            _ => Err(changed()),
         }
     }
 

@@ -208,11 +208,9 @@ fn check_inode(state: &State, id: InodeId, record: &Inode, count: &LinkCounts) -
             return Err(format!("{id} is its own parent, but has {names} names"));
         }
     } else if (names != 1 || count.parent != Some(record.parent())) && !may_be_part_of(1) {
-        let (parent, in_directory) = (record.parent(), count.parent);
-        return Err(format!(
-            "{id}: a directory with {names} names, in {}, has parent {parent}",
-            in_directory.map_or("no directory".to_owned(), |directory| directory.to_string())
-        ));
+        let parent = record.parent();
+        let place = count.parent.map_or("no directory".to_owned(), |directory| directory.to_string());
+        return Err(format!("{id}: a directory with {names} names, in {place}, has parent {parent}"));
     }
     if links != 2 + count.subdirectories {
         return Err(format!("{id}: {} subdirectories, but {links} links", count.subdirectories));

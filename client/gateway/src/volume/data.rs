@@ -75,10 +75,8 @@ impl Volume {
         let read = self.gateway.store.read_many(&ranges).await?;
         for (extent, bytes) in extents.iter().zip(read) {
             if bytes.len() != extent.length as usize {
-                return Err(Failure::unavailable(format!(
-                    "slice {} is shorter than its extent",
-                    extent.slice
-                )));
+                let why = format!("slice {} is shorter than its extent", extent.slice);
+                return Err(Failure::unavailable(why));
             }
             target[(extent.offset - offset) as usize..][..bytes.len()].copy_from_slice(&bytes);
         }

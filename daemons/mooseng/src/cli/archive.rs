@@ -24,13 +24,9 @@ pub(super) fn verify(directory: &Path, is_json: bool) -> Result<()> {
         print_json(&Verification { files, entries, points, gaps, end: end.map(utc), problems, warnings })?;
     } else {
         print_line(if problems.is_empty() { "INTACT" } else { "DAMAGED" })?;
-        print_line(format_args!(
-            "{}, {} replayed, {} verified, {}",
-            count(files, "file"),
-            count(entries, "change"),
-            count(points, "restore point"),
-            count(gaps, "gap")
-        ))?;
+        let counts = [(files, "file"), (entries, "change"), (points, "restore point"), (gaps, "gap")];
+        let [files, changes, points, gaps] = counts.map(|(number, noun)| count(number, noun));
+        print_line(format_args!("{files}, {changes} replayed, {points} verified, {gaps}"))?;
         if let Some(end) = end {
             print_line(format_args!("the last change of group 1 is from {}", utc(end)))?;
         }

@@ -180,11 +180,8 @@ pub(super) fn print_info(path: &Path, outcome: &str, info: &ImageInfo, as_json: 
         0 => print_line(format_args!("taken     {time}, as number {}", info.index))?,
         server => print_line(format_args!("replicas  of metadata server {server}, last changed {time}"))?,
     }
-    print_line(format_args!(
-        "contents  {}; {} of data, {held}",
-        count(info.inodes, "inode"),
-        human_size(info.bytes)
-    ))
+    let inodes = count(info.inodes, "inode");
+    print_line(format_args!("contents  {inodes}; {} of data, {held}", human_size(info.bytes)))
 }
 
 #[derive(Serialize)]

@@ -55,10 +55,8 @@ fn describe_spared(spared: &Spared) -> Vec<String> {
     let bucket = |(label, bytes): (&String, &u64)| format!("bucket {label}: {} used", human_size(*bytes));
     let mut lines = Vec::from_iter(spared.bucket_bytes.iter().map(bucket));
     if spared.compression_saves_bytes > 0 {
-        lines.push(format!(
-            "compression saves {}, without redundancy",
-            human_size(spared.compression_saves_bytes)
-        ));
+        let saved = human_size(spared.compression_saves_bytes);
+        lines.push(format!("compression saves {saved}, without redundancy"));
     }
     lines
 }

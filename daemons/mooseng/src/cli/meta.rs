@@ -176,12 +176,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<()> {
         if let Some(listener) = listen(&settings, "grpc").await? {
             tokio::spawn(grpc::serve(listener, config.address.clone(), env.clone(), role, revoked));
         }
-        stderr::log(format_args!(
-            "metadata {} starts at {}, data directory {}",
-            config.server,
-            config.address,
-            data.display()
-        ));
+        let MetaServerConfig { server, address, .. } = &config;
+        stderr::log(format_args!("metadata {server} starts at {address}, data directory {}", data.display()));
         data_directory::serve(&env, data.join(data_directory::RUNNING), server::run(env.handle(), config))
             .await
     })

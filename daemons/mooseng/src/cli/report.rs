@@ -65,11 +65,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<()> {
     })?;
     let names = if report.has_file_names { "no key, but file names" } else { "no key and no file name" };
     let missing = String::from_iter(report.missing.iter().map(|line| format!("missing: {line}\n")));
-    let summary = format!(
-        "A report of mooseng {}, taken at {}. It has {names}.\n{missing}",
-        env!("CARGO_PKG_VERSION"),
-        utc(now)
-    );
+    let version = env!("CARGO_PKG_VERSION");
+    let summary = format!("A report of mooseng {version}, taken at {}. It has {names}.\n{missing}", utc(now));
     report.texts.insert("README.txt".to_owned(), summary);
     report.write(file, now).inspect_err(|_| drop(fs::remove_file(&path))).map_err(failed)?;
     let files = count(report.texts.len() as u64, "file");

@@ -137,10 +137,8 @@ impl Verifier {
             if Some(mark.feed) == feed && mark.position <= self.start && Some(&mark) != self.latest.as_ref() {
                 self.verdict.earlier_marks += 1;
             } else {
-                self.fail(format!(
-                    "the lines that were reported on {} are missing",
-                    utc(WallTime(mark.time))
-                ));
+                let time = utc(WallTime(mark.time));
+                self.fail(format!("the lines that were reported on {time} are missing"));
             }
         }
         if let Some(newest) = newest

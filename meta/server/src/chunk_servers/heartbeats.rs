@@ -94,10 +94,8 @@ impl MetaServer {
             && self.with_registry(|registry| registry.is_taken(server, request.incarnation, now))
         {
             probe!("two chunk servers use the same id");
-            let why = format!(
-                "server: {server} is already running at {}; choose another server number",
-                other.address
-            );
+            let place = &other.address;
+            let why = format!("server: {server} is already running at {place}; choose another server number");
             return Err(Status::invalid(why));
         }
         let target = Address::new(address.as_str());
@@ -106,13 +104,9 @@ impl MetaServer {
             self.hosts.connect_back(process, Some(server), &target).await?;
         }
         if is_new || known.is_some_and(|known| *known.rack != **rack || known.kind != kind) {
-            let command = CommandKind::RegisterServer {
-                server,
-                process,
-                kind,
-                address: address.as_str().into(),
-                rack: rack.as_str().into(),
-            };
+            let address = address.as_str().into();
+            let command =
+                CommandKind::RegisterServer { server, process, kind, address, rack: rack.as_str().into() };
             if let (Reply::Refused(refusal), _) = handle.propose(command).await? {
                 return Err(Status::invalid(format!("registration refused: {refusal}")));
             }

@@ -133,10 +133,8 @@ pub(super) async fn each_event(
         if page.next.is_empty() {
             if metalogger.feed_lag_ms >= LAG_WARNING_MS {
                 let lag = human_duration(metalogger.feed_lag_ms);
-                stderr::log(format!(
-                    "warning: metalogger {} lacks the events of the last {lag}",
-                    metalogger.name
-                ));
+                let name = &metalogger.name;
+                stderr::log(format!("warning: metalogger {name} lacks the events of the last {lag}"));
             }
             return Ok(());
         }

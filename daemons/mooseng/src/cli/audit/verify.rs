@@ -46,11 +46,8 @@ pub(super) async fn run(admin: &Admin, since: Option<WallTime>, wanted: Option<&
 
 fn summary(verdict: &Verdict, is_partial: bool) -> String {
     let start = utc(verdict.start.unwrap_or_default());
-    let mut line = format!(
-        "intact: {} in {} since {start}",
-        count(verdict.rounds, "round"),
-        count(verdict.files, "file")
-    );
+    let rounds = count(verdict.rounds, "round");
+    let mut line = format!("intact: {rounds} in {} since {start}", count(verdict.files, "file"));
     match verdict.proven_until {
         Some(time) => line += &format!("; the cluster confirms them up to {}", utc(time)),
         None => line += "; the cluster has no hash of them",

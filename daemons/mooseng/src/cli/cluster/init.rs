@@ -78,16 +78,10 @@ pub(in crate::cli) fn create(
     }
     files.meta_data().iter().try_for_each(|data| new_store::finish(data))?;
     files.remove(FOUNDING)?;
-    print_line(format_args!(
-        "cluster {} created; this host runs {}",
-        config.cluster.0,
-        config.servers(" and ")
-    ))?;
-    let key = files.master_key();
-    print_line(format_args!(
-        "back up {} now: without it, the cluster and its data cannot be restored",
-        key.display()
-    ))?;
+    let servers = config.servers(" and ");
+    print_line(format_args!("cluster {} created; this host runs {servers}", config.cluster.0))?;
+    let key = files.master_key().display().to_string();
+    print_line(format_args!("back up {key} now: without it, the cluster and its data cannot be restored"))?;
     Ok((token, lock))
 }
 

@@ -56,11 +56,8 @@ pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<()> {
         stderr::log(problem(&older, "is an older directory of this name; restore that path with --to"));
     }
     if report.copied > 0 {
-        return print_line(escaped(&format!(
-            "restored {} to {}",
-            count(report.copied, "name"),
-            target.display()
-        )));
+        let names = count(report.copied, "name");
+        return print_line(escaped(&format!("restored {names} to {}", target.display())));
     }
     let is_file = |above: &&Path| SystemFiles::at(above).is_ok_and(|found| !found.status.is_directory());
     if options.to.is_none()

@@ -68,8 +68,7 @@ pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<()> {
     }
     let report = run_copier(&path.0, |copier| SystemFiles::run(copier.roll_back(snapshot, target)))?;
     let copied = count(report.copied, "name");
-    print_line(escaped(&format!(
-        "rolled {shown} back to {}: copied {copied}, removed {}",
-        options.name, report.removed
-    )))
+    let line =
+        format!("rolled {shown} back to {}: copied {copied}, removed {}", options.name, report.removed);
+    print_line(escaped(&line))
 }

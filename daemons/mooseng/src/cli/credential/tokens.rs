@@ -52,10 +52,7 @@ pub(in crate::cli) fn fetch(matches: &ArgMatches) -> Result<()> {
         let (enrolment, path, redemption) =
             redeem(&env, (&token, role), &parent, target, settings.timeout).await?;
         redemption.finish();
-        print_line(format_args!(
-            "the credential of {} is saved in {}",
-            principal(&enrolment)?,
-            path.display()
-        ))
+        let holder = principal(&enrolment)?;
+        print_line(format_args!("the credential of {holder} is saved in {}", path.display()))
     })
 }

@@ -170,8 +170,6 @@ fn add_metadata_disk(
 
 /// How to use the directory of a retired disk again.
 fn replacement_steps(files: &HostFiles, name: &str) -> String {
-    format!(
-        "delete {}, and add the empty directory as NEW_NAME=DIRECTORY",
-        files.disk_settings(name).display()
-    )
+    let file = files.disk_settings(name);
+    format!("delete {}, and add the empty directory as NEW_NAME=DIRECTORY", file.display())
 }

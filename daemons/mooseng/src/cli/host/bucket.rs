@@ -184,10 +184,8 @@ pub(in crate::cli) fn add(matches: &ArgMatches) -> Result<()> {
                 path.display()
             ))
         })??;
-        print_line(format_args!(
-            "{} is the bucket {label}; a last stage uses it with on={label}",
-            options.url
-        ))
+        let url = &options.url;
+        print_line(format_args!("{url} is the bucket {label}; a last stage uses it with on={label}"))
     })
 }
 

@@ -94,10 +94,8 @@ pub(in crate::cli) fn sync_ancestors(directory: &Path) -> Result<()> {
 }
 
 fn section(name: &str, entries: &[(&str, Value)]) -> String {
-    format!(
-        "[{name}]\n{}",
-        entries.iter().map(|(key, value)| format!("{key} = {value}\n")).collect::<String>()
-    )
+    let lines = String::from_iter(entries.iter().map(|(key, value)| format!("{key} = {value}\n")));
+    format!("[{name}]\n{lines}")
 }
 
 fn path_value(path: &Path) -> Value {
@@ -216,12 +214,8 @@ impl HostFiles {
                 .map_err(failure_at(&self.settings))?;
         }
         let directory = File::open(&self.settings).map_err(failure_at(&self.settings))?;
-        let busy = |_| {
-            CliError::Other(format!(
-                "{}: another command is changing it; wait for that",
-                self.settings.display()
-            ))
-        };
+        let shown = self.settings.display();
+        let busy = |_| CliError::Other(format!("{shown}: another command is changing it; wait for that"));
         directory.try_lock().map_err(busy)?;
         Ok(directory)
     }

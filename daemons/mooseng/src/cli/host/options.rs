@@ -266,11 +266,9 @@ pub(super) fn real_path(data: &Path) -> PathBuf {
 
 /// Refuses a data directory that the systemd units cannot use, if they will run the servers.
 pub(in crate::cli) fn check_usable(files: &HostFiles, data: &Path) -> Result<()> {
+    let shown = data.display();
     if data.ancestors().find(|above| above.exists()).is_some_and(mooseng_fuse::is_in_mount) {
-        return Err(CliError::Usage(format!(
-            "{}: is in a MooseNG mount; choose a directory on a disk",
-            data.display()
-        )));
+        return Err(CliError::Usage(format!("{shown}: is in a MooseNG mount; choose a directory on a disk")));
     }
     if !uses_systemd(files) {
         return Ok(());
@@ -279,15 +277,11 @@ pub(in crate::cli) fn check_usable(files: &HostFiles, data: &Path) -> Result<()>
     let is_closed = |above: &&Path| above.metadata().is_ok_and(|found| found.mode() & 0o001 == 0);
     if let Some(closed) = real.ancestors().skip(1).find(is_closed) {
         let remedy = format!("run `chmod o+x {}`, or choose another directory", closed.display());
-        return Err(CliError::Usage(format!(
-            "{}: the server's user cannot reach it; {remedy}",
-            data.display()
-        )));
+        return Err(CliError::Usage(format!("{shown}: the server's user cannot reach it; {remedy}")));
     }
     match PROTECTED.into_iter().find(|top| real.starts_with(top)) {
         Some(top) => Err(CliError::Usage(format!(
-            "{}: the systemd units cannot use a directory in {top}; choose another, such as one in /srv",
-            data.display()
+            "{shown}: the systemd units  cannot use a directory in {top}; choose another, such as one in /srv"
         ))),
         None => Ok(()),
     }

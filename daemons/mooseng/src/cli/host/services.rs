@@ -128,10 +128,8 @@ pub(in crate::cli) async fn start_servers(
     } else if !roles.is_empty() {
         print_line("systemd does not run these servers; start each of them:")?;
         for role in roles {
-            print_line(format_args!(
-                "  mooseng server {role} --config {}",
-                files.settings_of(role).display()
-            ))?;
+            let settings = files.settings_of(role);
+            print_line(format_args!("  mooseng server {role} --config {}", settings.display()))?;
         }
         if wait.is_none() {
             return Ok(false);

@@ -76,10 +76,8 @@ fn confirm_loss(data: &Path, server: ServerId) -> Result<()> {
 /// Asks before a new disk gets a directory that looks like a typo, or like a disk that is not mounted.
 pub(in crate::cli) fn confirm_place(data: &Path) -> Result<()> {
     let Some(sign) = sign_of_missing_disk(data) else { return Ok(()) };
-    print_line(format_args!(
-        "{} {sign}.\nIf a disk belongs there, answer no, and mount it first.",
-        data.display()
-    ))?;
+    let data = data.display();
+    print_line(format_args!("{data} {sign}.\nIf a disk belongs there, answer no, and mount it first."))?;
     Ok(confirm()?)
 }
 

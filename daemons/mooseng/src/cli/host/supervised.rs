@@ -73,10 +73,8 @@ fn become_member(files: &HostFiles, options: &RunOptions, timeout: Duration) -> 
     if has_founded || is_first {
         let (token, _lock) = init::create(files, &options.host, options.first_token.uses, true)?;
         if let Err(error) = write_secret(path, token.as_bytes()) {
-            stderr::log(format_args!(
-                "{}: {error}; for further hosts, run `mooseng token create host`",
-                path.display()
-            ));
+            let path = path.display();
+            stderr::log(format_args!("{path}: {error}; for further hosts, run `mooseng token create host`"));
         }
         return files.finish();
     }

@@ -36,10 +36,8 @@ pub(super) fn keep_replicas(data: &Path) -> io::Result<()> {
     File::open(&partial)?.sync_all()?;
     fs::rename(&partial, &kept)?;
     File::open(data)?.sync_all()?;
-    stderr::log(format_args!(
-        "the old replicas stay in {}; delete that once the cluster is confirmed",
-        kept.display()
-    ));
+    let kept = kept.display();
+    stderr::log(format_args!("the old replicas stay in {kept}; delete that once the cluster is confirmed"));
     Ok(())
 }
 

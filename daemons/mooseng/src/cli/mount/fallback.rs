@@ -50,9 +50,8 @@ impl Fallback {
             .map_err(|error| CredentialError::damaged(path, error))?;
         let servers = Vec::from_iter(credentials::servers(path).iter().map(ToString::to_string));
         if servers.is_empty() {
-            return Err(
-                CredentialError::new(path, "names no metadata servers; get a credential by a token").into()
-            );
+            let problem = "names no metadata servers; get a credential by a token";
+            return Err(CredentialError::new(path, problem).into());
         }
         let mut settings = first.settings.clone();
         settings.set_from_command_line(CREDENTIAL.name, path.display().to_string());
@@ -93,12 +92,9 @@ impl Fallback {
             sleep(CHECK_INTERVAL).await;
         }
         let lost = current.stats().unwritten_bytes;
-        self.env.log(
-            LogLevel::Warning,
-            format_args!(
-                "the cluster is silent; moving to the fallback region, without {lost} buffered bytes"
-            ),
-        );
+        let line =
+            format!("the cluster is silent; moving to the fallback region, without {lost} buffered bytes");
+        self.env.log(LogLevel::Warning, line);
         self.standby = None;
         role.set_mount(other.clone());
         origin.send_replace(other_origin);

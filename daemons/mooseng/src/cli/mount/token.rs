@@ -92,10 +92,8 @@ pub(super) fn mount(
     }
     background::start(arguments)?;
     redemption.finish();
-    print_line(format_args!(
-        "{exported} is mounted at {}; the credential is saved for later mounts",
-        point.display()
-    ))
+    let point = point.display();
+    print_line(format_args!("{exported} is mounted at {point}; the credential is saved for later mounts"))
 }
 
 fn holds_same_principal(path: &Path, new: &Credential) -> bool {

@@ -32,10 +32,8 @@ pub(in crate::cli) fn run(arguments: &[OsString]) -> u8 {
         // The process is dead, or belongs to another user.
         && !matches!(error.kind(), ErrorKind::NotConnected | ErrorKind::PermissionDenied)
     {
-        stderr::log(format_args!(
-            "{}: some data are not stored: {error}; see the log of the mount",
-            point.display()
-        ));
+        let point = point.display();
+        stderr::log(format_args!("{point}: some data are not stored: {error}; see the log of the mount"));
         let Err(error) = umount.status() else { return EXIT_FAILURE };
         error
     } else {

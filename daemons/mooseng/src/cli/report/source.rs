@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use mooseng_api::http::{Monitored, metrics_text};
 use mooseng_net::diagnostics::{DiagnosticSource, Diagnostics, TEXT_BYTES_MAX, last_lines};
 use std::collections::BTreeMap;
+use std::env::consts::ARCH;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -50,11 +51,8 @@ pub(in crate::cli) fn diagnostics(
     let values =
         section.keys.iter().filter_map(|key| Some((key.name.to_owned(), settings.text(key.name)?.into())));
     let table = Table::from_iter([(section.name.to_owned(), Value::Table(values.collect()))]);
-    let text = format!(
-        "# mooseng {} has started with these settings.\n{}",
-        env!("CARGO_PKG_VERSION"),
-        public_settings(table)
-    );
+    let version = env!("CARGO_PKG_VERSION");
+    let text = format!("# mooseng {version} has started with these settings.\n{}", public_settings(table));
     let own = [
         (format!("{name}.toml"), Origin::Known(Ok(text))),
         (format!("{name}.metrics"), Origin::Metrics(role)),
@@ -131,12 +129,8 @@ fn files_in(directory: &Path, suffix: &'static str) -> impl Iterator<Item = (Str
 
 fn system() -> String {
     let processors = std::thread::available_parallelism().map_or(0, usize::from);
-    let mut text = format!(
-        "host: {}\nmooseng: {}\nprocessors: {processors} ({})\n",
-        host_name(),
-        env!("CARGO_PKG_VERSION"),
-        std::env::consts::ARCH
-    );
+    let version = env!("CARGO_PKG_VERSION");
+    let mut text = format!("host: {}\nmooseng: {version}\nprocessors: {processors} ({ARCH})\n", host_name());
     for path in ["/proc/version", "/etc/os-release", "/proc/uptime", "/proc/loadavg", "/proc/meminfo"] {
         text += &format!("\n# {path}\n{}", fs::read_to_string(path).unwrap_or_default());
     }
@@ -185,10 +179,8 @@ fn journals() -> Vec<(String, Origin)> {
 fn journalctl(arguments: &[&str]) -> io::Result<String> {
     let output = Command::new("journalctl").args(["--no-pager", "--quiet"]).args(arguments).output()?;
     if !output.status.success() {
-        return Err(io::Error::other(format!(
-            "journalctl: {}",
-            String::from_utf8_lossy(&output.stderr).trim()
-        )));
+        let why = String::from_utf8_lossy(&output.stderr);
+        return Err(io::Error::other(format!("journalctl: {}", why.trim())));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

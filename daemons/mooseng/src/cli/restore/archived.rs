@@ -112,10 +112,8 @@ fn parse_time(text: &str, now: WallTime) -> Result<WallTime> {
     let (date, clock) = dated.unwrap_or((today.split('T').next().unwrap_or_default(), bare));
     let parsed = [":00.000", ".000", ""].iter().find_map(|rest| parse_utc(&format!("{date}T{clock}{rest}Z")));
     let time = parsed.ok_or_else(|| {
-        CliError::Usage(format!(
-            "at: `{}` is no time; write 14:05 or 2027-03-01T14:05:30, in UTC",
-            escaped(text)
-        ))
+        let text = escaped(text);
+        CliError::Usage(format!("at: `{text}` is no time; write 14:05 or 2027-03-01T14:05:30, in UTC"))
     })?;
     Ok(if dated.is_none() && time > now { WallTime(time.0 - DAY_NANOS) } else { time })
 }

@@ -50,11 +50,8 @@ fn metadata_host(state: &State, server: ServerId) -> Result<&HostRecord> {
         let hosts = state.hosts.all().filter(|(_, host)| fits(host));
         let hosts: Vec<String> =
             hosts.map(|(number, host)| format!("{} ({})", number.0, host.name)).collect();
-        CliError::Other(format!(
-            "server: {} is not a metadata host of the backup; use one of {}",
-            server.0,
-            hosts.join(", ")
-        ))
+        let remedy = format!("use one of {}", hosts.join(", "));
+        CliError::Other(format!("server: {} is not a metadata host of the backup; {remedy}", server.0))
     })
 }
 

@@ -66,10 +66,7 @@ impl NodeSettings {
             true => "systemctl enable --now mooseng-meta mooseng-console".to_owned(),
             false => format!("mooseng server meta --config {}", path.display()),
         };
-        Ok(format!(
-            "this host is {}, as {} says; start its server with `{start}`",
-            self.config.name,
-            path.display()
-        ))
+        let name = &self.config.name;
+        Ok(format!("this host is {name}, as {} says; start its server with `{start}`", path.display()))
     }
 }

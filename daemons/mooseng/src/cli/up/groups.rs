@@ -35,10 +35,8 @@ pub(super) fn recorded(data: &Path, requested: Option<u16>) -> Result<u16> {
     let path = data.join(FILE);
     let text = unless_missing(fs::read_to_string(&path)).map_err(failure_at(&path))?;
     let Ok(count) = text.as_deref().unwrap_or("1").trim().parse() else {
-        return Err(CliError::Other(format!(
-            "{}: is damaged; write the number of groups into it",
-            path.display()
-        )));
+        let path = path.display();
+        return Err(CliError::Other(format!("{path}: is damaged; write the number of groups into it")));
     };
     if requested.is_none_or(|requested| requested == count) {
         return Ok(count);

@@ -59,10 +59,8 @@ impl LayoutService {
         let survey = self.survey_group(group).await?;
         let Some(target) = survey.voters.iter().find(|voter| voter.server == server) else {
             let voters: Vec<_> = survey.voters.iter().map(|voter| voter.server.to_string()).collect();
-            return Err(Status::invalid(format!(
-                "to: server {server} has no vote; name one of {}",
-                voters.join(", ")
-            )));
+            let voters = voters.join(", ");
+            return Err(Status::invalid(format!("to: server {server} has no vote; name one of {voters}")));
         };
         if survey.leader != server && !survey.successors.contains(target) {
             let why =

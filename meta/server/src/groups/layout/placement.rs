@@ -78,10 +78,8 @@ impl LayoutService {
 
     async fn commit_placement(&self, group: GroupId, placement: Option<Placement>) -> Result<()> {
         let servers = placement.as_ref().map_or("the voters of group 1".to_owned(), |placement| {
-            format!(
-                "servers {}",
-                Vec::from_iter(placement.servers.iter().map(|server| server.0.to_string())).join(", ")
-            )
+            let numbers = Vec::from_iter(placement.servers.iter().map(|server| server.0.to_string()));
+            format!("servers {}", numbers.join(", "))
         });
         self.commit_layout(LayoutCommand::PlaceReplicas { group, placement }.into()).await?;
         self.env.note(Event::Info(format!("group {} is placed on {servers}", group.0)));
