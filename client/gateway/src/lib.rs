@@ -46,13 +46,9 @@ pub struct GatewayConfig {
 impl GatewayConfig {
     /// `servers` are the metadata servers. This cluster and other regions both reach the gateway at `listen`.
     pub fn new(name: &str, listen: Address, servers: Vec<Address>) -> Self {
-        Self {
-            entry: GatewayEntry { name: name.to_owned(), local: listen.clone(), public: listen.clone() },
-            listen,
-            session: SessionConfig::new(servers),
-            store: SliceStoreConfig::default(),
-            routes: BTreeMap::new(),
-        }
+        let entry = GatewayEntry { name: name.to_owned(), local: listen.clone(), public: listen.clone() };
+        let session = SessionConfig::new(servers);
+        Self { entry, listen, session, store: SliceStoreConfig::default(), routes: BTreeMap::new() }
     }
 }
 

@@ -117,12 +117,8 @@ impl LogEvent {
             LogLevel::Info => EventLevel::Info,
             LogLevel::Debug => return None,
         };
-        Some(ReportedEvent {
-            time: time.0,
-            level: level.into(),
-            kind: self.kind.to_owned(),
-            fields: self.fields.iter().map(|(field, value)| ((*field).to_owned(), *value)).collect(),
-            message: self.message[..self.message.floor_char_boundary(REPORTED_BYTES_MAX)].to_owned(),
-        })
+        let fields = self.fields.iter().map(|(field, value)| ((*field).to_owned(), *value)).collect();
+        let message = self.message[..self.message.floor_char_boundary(REPORTED_BYTES_MAX)].to_owned();
+        Some(ReportedEvent { time: time.0, level: level.into(), kind: self.kind.to_owned(), fields, message })
     }
 }

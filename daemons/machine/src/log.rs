@@ -83,13 +83,8 @@ impl Log {
     pub(super) fn start() -> Self {
         let (lines, source) = sync_channel(LINES_MAX);
         std::thread::spawn(move || write_out(&source, &COUNTS));
-        Self {
-            level: AtomicU8::new(LogLevel::Info as u8),
-            lines,
-            counts: COUNTS.clone(),
-            files: FileNames::default(),
-            events: Mutex::default(),
-        }
+        let level = AtomicU8::new(LogLevel::Info as u8);
+        Self { level, lines, counts: COUNTS.clone(), files: FileNames::default(), events: Mutex::default() }
     }
 
     pub(super) fn set_level(&self, level: LogLevel) {

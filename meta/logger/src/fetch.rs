@@ -93,12 +93,8 @@ impl Fetch {
             let wants_entries = replica.is_none_or(|replica| replica.leads || replica.applied > after);
             LogPosition { group: group.0 as u32, after, wants_entries }
         };
-        ReadLogRequest {
-            cluster: self.cluster,
-            generation: self.generation,
-            groups: self.positions(archived).into_iter().map(position).collect(),
-            notes: None,
-        }
+        let groups = self.positions(archived).into_iter().map(position).collect();
+        ReadLogRequest { cluster: self.cluster, generation: self.generation, groups, notes: None }
     }
 
     /// Follows a later generation. Only a reply of [`Origin::Current`] may go to [`Self::accept`].

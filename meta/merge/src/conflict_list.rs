@@ -76,13 +76,8 @@ fn conflict(records: &dyn Records, inode: InodeId, reason: &Reason) -> Conflict 
     if let Ok(Some(parent)) = table::get::<Directory>(records, &Table::Directories.of(wanted.directory)) {
         wanted.directory = parent.host.unwrap_or(wanted.directory);
     }
-    Conflict {
-        kind: reason.kind,
-        inode,
-        place: shown.unwrap_or_else(|| wanted.clone()),
-        wanted,
-        stamp: reason.dot.stamp,
-    }
+    let place = shown.unwrap_or_else(|| wanted.clone());
+    Conflict { kind: reason.kind, inode, place, wanted, stamp: reason.dot.stamp }
 }
 
 impl Pass<'_> {

@@ -148,12 +148,8 @@ impl Replay {
             }
             let no_checkpoint = || "the journal has entries but no checkpoint".into();
             let why = broken.unwrap_or_else(no_checkpoint);
-            return Recovery::Inconsistent {
-                replica: None,
-                members: Members::default(),
-                why,
-                fenced: self.fenced,
-            };
+            let members = Members::default();
+            return Recovery::Inconsistent { replica: None, members, why, fenced: self.fenced };
         };
         let inconsistent = |why: String| Recovery::Inconsistent {
             replica: Some(checkpoint.replica),

@@ -193,12 +193,8 @@ pub struct LeaseTable {
 
 impl LeaseTable {
     pub fn new(config: LeasesConfig, drift_ppm: u32) -> Self {
-        Self {
-            config,
-            grace: drift_margin(config.lease, drift_ppm),
-            leases_max: usize::MAX,
-            ..Self::default()
-        }
+        let grace = drift_margin(config.lease, drift_ppm);
+        Self { config, grace, leases_max: usize::MAX, ..Self::default() }
     }
 
     pub fn config(&self) -> &LeasesConfig {

@@ -97,12 +97,8 @@ impl Operator {
         // The entry names the other regions only once the first member exists. So no second one becomes the first.
         let alone = BTreeSet::from([view.region()]);
         if existing.is_none() {
-            let entry = VolumeEntry {
-                nonce: self.random_id(),
-                path: site.path.clone(),
-                mode,
-                regions: alone.clone(),
-            };
+            let nonce = self.random_id();
+            let entry = VolumeEntry { nonce, path: site.path.clone(), mode, regions: alone.clone() };
             existing = entry_at(&self.edit(TableEdit::PutVolume(entry)).await?, path);
         }
         let (id, mut entry) = existing.ok_or_else(|| unknown(path))?;

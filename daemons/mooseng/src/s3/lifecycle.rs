@@ -26,12 +26,8 @@ impl Lifecycle {
             secret_key: access.secret.secret_access_key.clone(),
             token: None,
         };
-        Self {
-            transport,
-            url: format!("{}/{bucket}?lifecycle=", endpoint.trim_end_matches('/')),
-            region,
-            credential,
-        }
+        let url = format!("{}/{bucket}?lifecycle=", endpoint.trim_end_matches('/'));
+        Self { transport, url, region, credential }
     }
 
     pub(super) async fn expires(&self, prefix: &str) -> Result<bool, BucketError> {

@@ -65,14 +65,8 @@ impl Source {
 
     /// Uses only these metaloggers.
     pub fn of(env: &Env, addresses: Vec<Address>, config: ChannelConfig) -> Self {
-        Self {
-            env: env.clone(),
-            channels: Channels::new(env.clone(), config),
-            servers: None,
-            addresses,
-            chosen: None,
-            saved: None,
-        }
+        let channels = Channels::new(env.clone(), config);
+        Self { env: env.clone(), channels, servers: None, addresses, chosen: None, saved: None }
     }
 
     async fn ask_all(&mut self) -> Result<Answers, WatchError> {

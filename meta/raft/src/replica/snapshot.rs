@@ -41,12 +41,8 @@ impl Replica {
             self.incoming = Some(message);
             return Err("snapshot is already being fetched");
         }
-        let fetch = SnapshotFetch {
-            source: ReplicaId(message.from),
-            index,
-            term: metadata.term,
-            manifest: Bytes::copy_from_slice(message.get_snapshot().get_data()),
-        };
+        let manifest = Bytes::copy_from_slice(message.get_snapshot().get_data());
+        let fetch = SnapshotFetch { source: ReplicaId(message.from), index, term: metadata.term, manifest };
         self.incoming = Some(message);
         Ok(Stepped::Fetch(fetch))
     }

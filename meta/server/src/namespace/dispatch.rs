@@ -17,12 +17,8 @@ impl Leaders {
         let groups = self.known_groups.all().into_iter();
         let servers = groups.map(|group| (group, self.config.members.get())).collect();
         let known = self.known_groups.slots.lock();
-        Arc::new(SlotMap {
-            version: known.moves.saturating_add(1),
-            slots: known.table.clone(),
-            servers,
-            closed,
-        })
+        let version = known.moves.saturating_add(1);
+        Arc::new(SlotMap { version, slots: known.table.clone(), servers, closed })
     }
 
     /// The slot map for a client that has `version`, if it needs one.

@@ -63,12 +63,8 @@ impl VolumeImages {
         if self.0.len() < IMAGES_MAX {
             let remainder = Arc::new(Mutex::new(Some(contents)));
             let piece = next_piece(env, remainder.clone());
-            self.0.entry((volume, image)).or_insert(OpenImage {
-                remainder,
-                number: 0,
-                piece,
-                read_at: env.clock().now(),
-            });
+            let open = OpenImage { remainder, number: 0, piece, read_at: env.clock().now() };
+            self.0.entry((volume, image)).or_insert(open);
         }
         self.piece(env, volume, image, 0)
     }

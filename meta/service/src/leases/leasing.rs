@@ -88,13 +88,8 @@ impl ChangeInfo {
             };
         }
         let CommandKind::Mutate { op, .. } = kind else { return untracked };
-        Self {
-            extents: added_max(op),
-            inline: inline_memory(op),
-            request: kind.request(),
-            file: file_to_cut(op),
-            ..untracked
-        }
+        let inline = inline_memory(op);
+        Self { extents: added_max(op), inline, request: kind.request(), file: file_to_cut(op), ..untracked }
     }
 }
 

@@ -96,13 +96,8 @@ impl State {
         // A restored cluster repeats steps, with another CA.
         let (version, rotating) =
             (self.backups.generation() + steps, self.hosts.rotation_stage() != RotationStage::Idle);
-        Some(Authorities {
-            signing: self.hosts.authority()?.certificate.0.clone(),
-            other,
-            dropped,
-            version,
-            rotating,
-        })
+        let signing = self.hosts.authority()?.certificate.0.clone();
+        Some(Authorities { signing, other, dropped, version, rotating })
     }
 }
 

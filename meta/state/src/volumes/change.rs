@@ -13,12 +13,8 @@ use std::sync::Arc;
 
 pub(super) fn context(member: &Member) -> Context<'_> {
     let keeps_history = member.mode == Mode::Convergent;
-    Context {
-        volume: member.volume.id,
-        keeps_history,
-        region_names: &member.region_names,
-        work_max: limit!(PASS_WORK_MAX, 1),
-    }
+    let work_max = limit!(PASS_WORK_MAX, 1);
+    Context { volume: member.volume.id, keeps_history, region_names: &member.region_names, work_max }
 }
 
 /// The inodes that a change names, also for a lock. A contested change may alter others.

@@ -220,12 +220,8 @@ impl Volume<'_> {
         {
             let is_shared = record.kind == FileKind::Regular && !view.has(Table::Originals, &key);
             let contents = is_shared.then(|| (mooseng_meta_merge::version(&view, inode), record.mtime));
-            let previous = Previous {
-                class: record.class(),
-                retention: record.retention(),
-                contents,
-                size: record.size(),
-            };
+            let retention = record.retention();
+            let previous = Previous { class: record.class(), retention, contents, size: record.size() };
             self.set(Table::Previous, &key, &previous);
             steps.push(Step::Release(Space::Previous(inode)));
             steps.push(Step::copy(Space::File(inode), Space::Previous(inode), ALL_BYTES));

@@ -218,12 +218,8 @@ impl HostOptions {
 
 impl HostPlan {
     pub(in crate::cli) fn description(&self, number: u64) -> JoiningHost {
-        JoiningHost {
-            name: self.name.clone(),
-            rack: self.rack.clone(),
-            address: self.address.clone(),
-            number,
-        }
+        let Self { name, rack, address, .. } = self;
+        JoiningHost { name: name.clone(), rack: rack.clone(), address: address.clone(), number }
     }
 
     pub(in crate::cli) fn meta_address(&self) -> Address {
@@ -281,7 +277,7 @@ pub(in crate::cli) fn check_usable(files: &HostFiles, data: &Path) -> Result<()>
     }
     match PROTECTED.into_iter().find(|top| real.starts_with(top)) {
         Some(top) => Err(CliError::Usage(format!(
-            "{shown}: the systemd units  cannot use a directory in {top}; choose another, such as one in /srv"
+            "{shown}: the systemd units cannot use a directory in {top}; choose another, such as one in /srv"
         ))),
         None => Ok(()),
     }

@@ -37,12 +37,8 @@ impl FromStr for MountSource {
         if Token::is_meant(text) || is_token_place(text) {
             let token = parse_token(text).map_err(|error| error.to_string())?;
             let servers = Some(token.servers.iter().map(Address::as_str).collect::<Vec<_>>().join(","));
-            return Ok(Self {
-                text: text.to_owned(),
-                servers,
-                directory: NsPath::default(),
-                token: Some(token),
-            });
+            let directory = NsPath::default();
+            return Ok(Self { text: text.to_owned(), servers, directory, token: Some(token) });
         }
         let invalid = |why: &str| format!("`{text}` {why}; use mooseng:/PATH or HOST[:PORT],…:/PATH");
         let (hosts, path) = match text.find(":/") {

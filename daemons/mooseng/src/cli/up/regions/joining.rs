@@ -98,12 +98,8 @@ async fn federate(regions: &[Region], sessions: &[Namespace]) -> Result<()> {
         }
     }
     for (path, mode) in VOLUMES {
-        let options = VolumeCreate {
-            path: path.parse().map_err(CliError::Other)?,
-            mode,
-            regions: Vec::new(),
-            group: None,
-        };
+        let path = path.parse().map_err(CliError::Other)?;
+        let options = VolumeCreate { path, mode, regions: Vec::new(), group: None };
         adding::create_in(first, &options).await?;
     }
     for (path, _) in VOLUMES {
