@@ -168,11 +168,8 @@ impl FileStateMachine {
         let ids_max = self.ids_per_command();
         let (state, leases) = (&self.group.state, &mut self.leasing.table);
         self.opens.forget_collected(|inode| awaits_collection(state, inode));
-        let orphans = state.namespace.orphans_from(plant!(
-            "orphan-kept-for-ever",
-            None,
-            state.namespace.orphans_from(None).next()
-        ));
+        let from = plant!("orphan-kept-for-ever", None, state.namespace.orphans_from(None).next());
+        let orphans = state.namespace.orphans_from(from);
         // The slots of volumes come last.
         let orphans = orphans.take_while(|orphan| orphan.volume().is_none());
         let orphans = orphans.chain(self.volumes.unpinned_orphans(state, ids_max));

@@ -69,11 +69,8 @@ impl<M: StateMachine> RaftGroup<M> {
 
     pub(super) fn are_other_disks_faster(&self) -> bool {
         let own = self.conditions.lock().own();
-        plant!(
-            "leader-leaves-equally-slow-voters",
-            self.majority_with(|other| is_much_faster(other, own)).is_some(),
-            true
-        )
+        let has_faster_majority = self.majority_with(|other| is_much_faster(other, own)).is_some();
+        plant!("leader-leaves-equally-slow-voters", has_faster_majority, true)
     }
 
     /// Drops the impaired voters, unless no other is left.

@@ -190,11 +190,8 @@ impl<M: StateMachine> RaftGroup<M> {
             snapshot_bytes: self.snapshots.newest_bytes(),
             spacious: self.space.spacious,
         };
-        let snapshot_bytes = plant!(
-            "journal-budget-is-one-snapshot",
-            self.snapshots.disk.snapshot_bytes(),
-            own.snapshot_bytes
-        );
+        let of_all_groups = self.snapshots.disk.snapshot_bytes();
+        let snapshot_bytes = plant!("journal-budget-is-one-snapshot", of_all_groups, own.snapshot_bytes);
         let shared =
             LogGrowth { journal_bytes: self.journal.pinned_bytes(self.stream()), snapshot_bytes, ..own };
         [own, shared]

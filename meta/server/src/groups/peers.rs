@@ -101,11 +101,8 @@ impl MetaServer {
         self.known_groups.memory.lock().set_peer(sender, heartbeat.memory.unwrap_or_default(), now);
         let woken = self.presence.lock().receive(sender, replicas, now);
         self.wake(woken);
-        if plant!(
-            "lagging-replica-admits-removed-host",
-            heartbeat.revoked_count < self.admission.revoked.count(),
-            false
-        ) {
+        let lacks_revocations = heartbeat.revoked_count < self.admission.revoked.count();
+        if plant!("lagging-replica-admits-removed-host", lacks_revocations, false) {
             self.send_revoked(sender);
         }
     }

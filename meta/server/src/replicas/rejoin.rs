@@ -199,11 +199,8 @@ async fn ask_members(server: &MetaServer, group: GroupId, leader: &Address, seed
     let env = &server.env;
     let request = InquireRequest { group: group.0, replica: 0 };
     loop {
-        for address in std::iter::once(leader).chain(plant!(
-            "joiner-asks-only-admitting-leader-for-members",
-            seeds,
-            &seeds[..0]
-        )) {
+        let others = plant!("joiner-asks-only-admitting-leader-for-members", seeds, &seeds[..0]);
+        for address in std::iter::once(leader).chain(others) {
             let client = RaftClient::new(server.channels.to(address));
             let reply = client.inquire(&request, env.clock().now() + CALL_TIMEOUT).await.ok();
             let members = reply.and_then(|reply| inquire::parse_reply(&reply)).map(|answer| answer.members);

@@ -99,11 +99,8 @@ impl ViewReader {
                     *new.insert(self.open_since(state, user, snapshot.root, directory).await?)
                 }
             };
-            if plant!(
-                "snapshot-root-may-be-outside",
-                since.is_some_and(|since| since.precedes(&snapshot)),
-                true
-            ) {
+            let was_inside = since.is_some_and(|since| since.precedes(&snapshot));
+            if plant!("snapshot-root-may-be-outside", was_inside, true) {
                 entered.push((snapshot, ascent.depth));
             }
         }

@@ -96,11 +96,8 @@ impl Disks {
                 None => return Ok(()),
             },
             (RebalanceChange::Stop, Some(running)) => {
-                plant!(
-                    "rebalance-not-stopped",
-                    Rebalance { phase: RebalancePhase::Stopped, ..running },
-                    running
-                )
+                let stopped = Rebalance { phase: RebalancePhase::Stopped, ..running };
+                plant!("rebalance-not-stopped", stopped, running)
             }
             (RebalanceChange::Finish { started, is_balanced }, Some(running))
                 if running.started == started =>

@@ -174,11 +174,8 @@ fn finish(state: &mut State, departure: &Departure) -> Result<Reply, Refusal> {
         state.scalars.clock.adopt(&departure.clock);
         state.quotas.learn_quota_version(departure.quota_version);
         state.put_slots(&departure.slots(), &mut staged);
-        plant!(
-            "slot-moves-without-its-number",
-            state.raise_snapshot_numbers(None, departure.snapshot_numbers),
-            ()
-        );
+        let numbers = departure.snapshot_numbers;
+        plant!("slot-moves-without-its-number", state.raise_snapshot_numbers(None, numbers), ());
         plant!("numbers-per-group", (), crate::planted::restart_numbers(state, &departure.slots()));
         plant!("clock-per-group", (), crate::planted::restart_clocks(state, &departure.slots()));
     }

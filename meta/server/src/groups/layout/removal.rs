@@ -115,11 +115,8 @@ impl LayoutService {
             }
             Some(Removal::Closed { .. }) => {
                 self.groups_left.lock().retain(|session, _| root.sessions.contains(*session));
-                if plant!(
-                    "group-removed-before-its-clients-leave",
-                    self.awaited_sessions(&root, group).is_empty(),
-                    true
-                ) {
+                let is_unused = || self.awaited_sessions(&root, group).is_empty();
+                if plant!("group-removed-before-its-clients-leave", is_unused(), true) {
                     self.advance_removal(group, stage, "is removed").await?;
                 }
             }
