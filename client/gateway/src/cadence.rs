@@ -47,10 +47,8 @@ mod tests {
     #[test]
     fn only_a_strong_home_is_watched_closely() {
         let millis = |mode, target| interval(&status(mode, 1), region(target)).as_millis();
-        assert_eq!(
-            [millis(Mode::Strong, 0), millis(Mode::Strong, 2), millis(Mode::Home, 0)],
-            [100, 400, 400]
-        );
+        let pauses = [millis(Mode::Strong, 0), millis(Mode::Strong, 2), millis(Mode::Home, 0)];
+        assert_eq!(pauses, [100, 400, 400]);
     }
 
     #[test]

@@ -142,10 +142,8 @@ mod tests {
         let around = Surroundings { removed: [region(2)].into(), ..Surroundings::default() };
         let plan = |mode, own| Manager::default().plan(at(0), &status(mode, own), &around);
         let remove = Some(Step::Remove(member(2)));
-        assert_eq!(
-            [plan(Mode::Convergent, 1), plan(Mode::Home, 0), plan(Mode::Home, 1)],
-            [remove, remove, None]
-        );
+        let plans = [plan(Mode::Convergent, 1), plan(Mode::Home, 0), plan(Mode::Home, 1)];
+        assert_eq!(plans, [remove, remove, None]);
         let around = Surroundings { removed: around.removed.clone(), ..hearing(0, &status(Mode::Home, 0)) };
         assert_eq!(Manager::default().plan(at(0), &status(Mode::Home, 1), &around), remove);
     }

@@ -48,10 +48,8 @@ mod tests {
         let mut second = |limit, is_urgent| {
             rate.reserve(Instant::ZERO, limit, 100, is_urgent).since(Instant::ZERO).as_secs()
         };
-        assert_eq!(
-            [false, false, true, true, false].map(|is_urgent| second(100, is_urgent)),
-            [0, 1, 0, 1, 4]
-        );
+        let starts = [false, false, true, true, false].map(|is_urgent| second(100, is_urgent));
+        assert_eq!(starts, [0, 1, 0, 1, 4]);
         assert_eq!(second(200, false), 0);
     }
 }

@@ -281,10 +281,8 @@ mod tests {
     fn formats_events_and_skips_frequent_ones() {
         let (group, replica) = (GroupId(0), ReplicaId(3));
         let (elected, files) = (Event::Elected { group, replica, term: 7 }, FileNames::default());
-        assert_eq!(
-            format_event(&elected, &files).as_deref(),
-            Some("group 0: replica 3 became leader in term 7")
-        );
+        let line = format_event(&elected, &files);
+        assert_eq!(line.as_deref(), Some("group 0: replica 3 became leader in term 7"));
         let lease = Event::LeaseRead { group, replica, term: 7, applied: 1 };
         assert_eq!(format_event(&lease, &files), None);
     }
@@ -328,10 +326,8 @@ mod tests {
         (0..2 * EVENTS_MAX).for_each(|_| log.write(&Event::Note(String::new())));
         assert!(written.recv().unwrap().contains("/secret"));
         let events = log.take_events();
-        assert_eq!(
-            (events.len(), &events[0].kind[..], events[0].fields["inode"]),
-            (EVENTS_MAX, "write_back_failed", 7)
-        );
+        assert_eq!(events.len(), EVENTS_MAX);
+        assert_eq!((&events[0].kind[..], events[0].fields["inode"]), ("write_back_failed", 7));
         assert!(!events[0].message.contains("secret"));
     }
 

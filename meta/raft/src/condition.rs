@@ -171,10 +171,8 @@ mod tests {
             conditions.review(&root, Instant::ZERO);
             conditions.own().cut_off
         };
-        assert_eq!(
-            [2, 2, 2, 3, 3, 3].map(|server| check(server, false)),
-            [false, false, false, false, false, true]
-        );
+        let results = [2, 2, 2, 3, 3, 3].map(|server| check(server, false));
+        assert_eq!(results, [false, false, false, false, false, true]);
         assert!(!check(2, true));
     }
 }

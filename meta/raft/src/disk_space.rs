@@ -228,10 +228,8 @@ mod tests {
     #[test]
     fn a_shortage_causes_one_attempt_per_interval_and_state() {
         let (disk, mut group) = (DiskUsage::default(), Shortage::default());
-        assert_eq!(
-            [0, 109, 110].map(|seconds| attempts(&mut group, &disk, 7, seconds)),
-            [false, false, true]
-        );
+        let attempted = [0, 109, 110].map(|seconds| attempts(&mut group, &disk, 7, seconds));
+        assert_eq!(attempted, [false, false, true]);
         group.end_attempt();
         let later = [(8, 300), (7, 410), (8, 410)]
             .map(|(applied, seconds)| attempts(&mut group, &disk, applied, seconds));

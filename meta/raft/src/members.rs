@@ -405,16 +405,12 @@ mod tests {
         assert_eq!(members.next_change(ReplicaId(1), |_| false, |_| ReplicaLiveness::Alive), None);
         let change = members.next_change(ReplicaId(1), |_| true, |_| ReplicaLiveness::Alive).unwrap();
         assert_eq!(change, MemberChange::Promote { learner: ReplicaId(4), replaced: vec![ReplicaId(3)] });
-        assert!(
-            change.conf_change(ConfChangeTransition::Auto).enter_joint().is_some(),
-            "swapping voters must be atomic"
-        );
+        let is_joint = change.conf_change(ConfChangeTransition::Auto).enter_joint().is_some();
+        assert!(is_joint, "swapping voters must be atomic");
         let second = members.admit(newcomer(5, 3)).unwrap();
         let stale_learners = vec![ReplicaId(4)];
         assert_eq!(second, MemberChange::Admit { newcomer: newcomer(5, 3), stale_learners });
-        assert_eq!(
-            decode_newcomers(second.conf_change(ConfChangeTransition::Auto).take_context()),
-            Ok(vec![newcomer(5, 3)])
-        );
+        let context = second.conf_change(ConfChangeTransition::Auto).take_context();
+        assert_eq!(decode_newcomers(context), Ok(vec![newcomer(5, 3)]));
     }
 }

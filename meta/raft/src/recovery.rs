@@ -229,10 +229,8 @@ mod tests {
         let recovered = replica(vec![checkpoint(1, 1, 1), append(2, &[2, 2, 2], 2), append(3, &[3], 2)]);
         assert_eq!((recovered.log.base(), recovered.log.last(), recovered.log.last_term()), (1, 3, 3));
         assert_eq!((recovered.log.hard_state.term, recovered.log.hard_state.commit), (3, 2));
-        assert_eq!(
-            recovered.spans,
-            [EntrySpan { last: 4, position: 11 }, EntrySpan { last: 3, position: 12 }]
-        );
+        let spans = [EntrySpan { last: 4, position: 11 }, EntrySpan { last: 3, position: 12 }];
+        assert_eq!(recovered.spans, spans);
     }
 
     #[test]

@@ -273,13 +273,9 @@ mod tests {
             assert_eq!(apply(&mut state, &command), reply, "{command:?}");
         }
         let restored = restore(image(&state)).unwrap();
-        assert_eq!(
-            (restored.exports.keys(), restored.exports.named("a")),
-            (state.exports.keys(), Some(&new))
-        );
-        assert_eq!(
-            restored.exports.revoked_principals().collect::<Vec<_>>(),
-            [PrincipalId::of(&old.principal)]
-        );
+        assert_eq!(restored.exports.keys(), state.exports.keys());
+        assert_eq!(restored.exports.named("a"), Some(&new));
+        let revoked = Vec::from_iter(restored.exports.revoked_principals());
+        assert_eq!(revoked, [PrincipalId::of(&old.principal)]);
     }
 }

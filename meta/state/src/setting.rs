@@ -69,10 +69,8 @@ mod tests {
         assert_eq!(set(&mut state, Some(4 << 20)), Reply::Done);
         assert_eq!(set(&mut state, Some((4 << 20) - 1)), Reply::Refused(Refusal::Invalid));
         let mut state = restore(image(&state)).unwrap();
-        assert_eq!(
-            Setting::ALL.map(|setting| state.settings.get(setting)),
-            [Some(4 << 20), None, None, None, None, None, None]
-        );
+        let values = Setting::ALL.map(|setting| state.settings.get(setting));
+        assert_eq!(values, [Some(4 << 20), None, None, None, None, None, None]);
         assert_eq!((set(&mut state, None), state.settings.get(Setting::RepairRate)), (Reply::Done, None));
     }
 

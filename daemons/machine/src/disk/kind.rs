@@ -64,11 +64,8 @@ mod tests {
             let mapped = root.path().join("dm-0");
             fs::create_dir_all(mapped.join("slaves")).unwrap();
             std::os::unix::fs::symlink(disk.join("p1"), mapped.join("slaves/p1")).unwrap();
-            assert_eq!(
-                [disk.join("p1"), disk, mapped].map(|device| is_spinning(&device)),
-                [spins; 3],
-                "{model}"
-            );
+            let devices = [disk.join("p1"), disk, mapped];
+            assert_eq!(devices.map(|device| is_spinning(&device)), [spins; 3], "{model}");
         }
     }
 }

@@ -250,10 +250,8 @@ mod tests {
         assert_eq!(inbox.take(NOW, |_| None), (Vec::new(), Value::Array(Vec::new())));
         inbox.resolve(|_| Some(b"/".to_vec()));
         let (events, _) = inbox.take(NOW, |_| None);
-        assert_eq!(
-            (events[0].from.as_deref(), events[0].path.as_deref()),
-            (Some(&b"/a"[..]), Some(&b"/b"[..]))
-        );
+        assert_eq!(events[0].from.as_deref(), Some(&b"/a"[..]));
+        assert_eq!(events[0].path.as_deref(), Some(&b"/b"[..]));
         add(1);
         assert_eq!(inbox.take(NOW + PATH_WAIT, |_| None).0[0].path, None);
     }

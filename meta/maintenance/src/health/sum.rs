@@ -179,11 +179,8 @@ mod tests {
         let mut expected = report(7, Some(70), Moving);
         expected.slices.iter_mut().for_each(|counts| counts.live = 30);
         assert_eq!(sum(report(0, None, Balanced), others.clone(), true), expected);
-        assert_eq!(
-            sum(report(0, None, Balanced), others, false).chunk_servers[0].drain,
-            None,
-            "a slot is moving"
-        );
+        let partial = sum(report(0, None, Balanced), others, false);
+        assert_eq!(partial.chunk_servers[0].drain, None, "a slot is moving");
         assert_eq!(longer((false, None), (false, Some(5))), None);
     }
 
@@ -211,10 +208,8 @@ mod tests {
     fn a_silent_group_is_named_and_leaves_no_count() {
         let done = report(0, None, RebalanceState::Balanced);
         let total = sum(done.clone(), [(GroupId(2), None), (GroupId(3), Some(done))], true);
-        assert_eq!(
-            (&total.silent_groups[..], total.slices, total.chunk_servers[0].drain),
-            (&[2][..], None, None)
-        );
+        assert_eq!(total.silent_groups, [2]);
+        assert_eq!((total.slices, total.chunk_servers[0].drain), (None, None));
         assert_eq!(total.rebalance.unwrap().state(), RebalanceState::Unspecified);
     }
 }

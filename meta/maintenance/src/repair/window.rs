@@ -124,10 +124,8 @@ mod tests {
         window.begin_round((1..=4).map(order).collect());
         assert_eq!(window.start(2), [1, 2].map(order));
         window.finish(order(2), Some(true));
-        assert_eq!(
-            window.end_round(),
-            RoundResults { orders: vec![order(2)], succeeded: vec![true], selected: 3 }
-        );
+        let results = RoundResults { orders: vec![order(2)], succeeded: vec![true], selected: 3 };
+        assert_eq!(window.end_round(), results);
         window.begin_round([1, 3, 4].map(order).into());
         for number in [3, 4] {
             assert_eq!(window.start(2), [order(number)]);
@@ -135,10 +133,8 @@ mod tests {
         }
         assert!(!window.has_work() && !window.is_empty());
         window.finish(order(1), Some(false));
-        assert_eq!(
-            window.end_round(),
-            RoundResults { orders: vec![order(1)], succeeded: vec![false], selected: 3 }
-        );
+        let results = RoundResults { orders: vec![order(1)], succeeded: vec![false], selected: 3 };
+        assert_eq!(window.end_round(), results);
         assert!(window.is_empty());
     }
 

@@ -104,10 +104,8 @@ mod tests {
         let own = members(&[1, 2, 3], &[4, 5]);
         let template = toward(&[1, 4, 5], &own);
         let [promoted, removed] = [[4, 5], [2, 3]].map(|ids| ids.map(ReplicaId).into());
-        assert_eq!(
-            next(&own, &template, &[3]),
-            Some(MemberChange::Reconfigure { promoted, demoted: Vec::new(), removed })
-        );
+        let swap = MemberChange::Reconfigure { promoted, demoted: Vec::new(), removed };
+        assert_eq!(next(&own, &template, &[3]), Some(swap));
         assert_eq!(next(&own, &template, &[5]), None);
         let own = members(&[1, 2, 3], &[]);
         assert_eq!(next(&own, &toward(&[2], &own), &[2]), None);

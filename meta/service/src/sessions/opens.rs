@@ -458,11 +458,8 @@ mod tests {
         assert_eq!(attach(&mut opens, update(ONE, 8, 7), TERM, &[1, 3]), Err(Refusal::Conflict), "twice");
         opens.release(update(ONE, 12, 12), &[inode(1), inode(2)], &[]);
         assert_eq!(collectable(&opens).len(), 3);
-        assert_eq!(
-            attach(&mut opens, update(ONE, 13, 13), TERM, &[3]),
-            Ok(()),
-            "opened under an earlier session"
-        );
+        let attached = attach(&mut opens, update(ONE, 13, 13), TERM, &[3]);
+        assert_eq!(attached, Ok(()), "opened under an earlier session");
         assert_eq!(collectable(&opens), [1, 2]);
     }
 
@@ -479,10 +476,9 @@ mod tests {
         assert_eq!(attach(&mut opens, update(ONE, 4, 4), TERM + 1, &[1]), Ok(()));
         assert_eq!(collectable(&opens), [2, 3]);
         opens.lead(TERM + 2, [ONE].into_iter());
-        assert_eq!(
-            opens.attach(update(ONE, 5, 5), AttachTarget::Unsolicited, &[inode(2)], &BTreeSet::new()),
-            Ok(())
-        );
+        let attached =
+            opens.attach(update(ONE, 5, 5), AttachTarget::Unsolicited, &[inode(2)], &BTreeSet::new());
+        assert_eq!(attached, Ok(()));
         assert!(!opens.is_attached(ONE), "an unsolicited attach may be incomplete");
     }
 
@@ -523,10 +519,8 @@ mod tests {
         opens.lead(TERM + 1, [ONE, TWO].into_iter());
         let writes = BTreeSet::from([inode(1)]);
         assert!(!opens.is_complete());
-        assert_eq!(
-            opens.attach(update(ONE, 5, 5), AttachTarget::Term(TERM + 1), &[inode(1)], &writes),
-            Ok(())
-        );
+        let next_term = AttachTarget::Term(TERM + 1);
+        assert_eq!(opens.attach(update(ONE, 5, 5), next_term, &[inode(1)], &writes), Ok(()));
         assert_eq!(attach(&mut opens, update(TWO, 5, 5), TERM + 1, &[1]), Ok(()));
         assert_eq!((opens.is_complete(), opens.conflicting(TWO, inode(1))), (true, vec![ONE]));
     }

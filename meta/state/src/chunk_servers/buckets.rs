@@ -103,10 +103,8 @@ mod tests {
         assert_eq!(apply_next(state, add(real, first)), Reply::Done);
         assert_eq!(apply_next(state, add(real, second)), Reply::Done);
         assert_eq!(apply_next(state, remove(first)), Reply::Done);
-        assert_eq!(
-            [first, second].map(|server| state.disks.may_serve_bucket(server, label, real)),
-            [false, true]
-        );
+        assert!(!state.disks.may_serve_bucket(first, label, real));
+        assert!(state.disks.may_serve_bucket(second, label, real));
         assert_eq!(apply_next(state, add(other, first)), Reply::Refused(Refusal::Conflict));
 
         apply_next(state, CommandKind::ServerMode { server: second, change: ModeChange::RetireByForce });

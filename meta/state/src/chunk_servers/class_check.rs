@@ -162,10 +162,8 @@ mod tests {
     #[test]
     fn a_class_must_fit_the_servers_hosts_and_racks() {
         assert!(refusal("ec=4+2", "abcde", "xxxxx").contains("6 parts on separate servers, but there are 5"));
-        assert!(
-            refusal("ec=5+1", "aabbcc", "xxxxxx")
-                .contains("one host would make ec=5+1 unreadable; use a class such as ec=4+2")
-        );
+        let why = refusal("ec=5+1", "aabbcc", "xxxxxx");
+        assert!(why.contains("one host would make ec=5+1 unreadable; use a class such as ec=4+2"));
         assert!(refusal("ec=4+2", "aaabbc", "xxxxxx").contains("one host"));
         assert!(refusal("ec=4+2", "abcdef", "xxxyyy").contains("one rack"));
         assert!(refusal("copies=1", "ab", "xx").contains("such as copies=2"));

@@ -75,10 +75,8 @@ mod tests {
     #[test]
     fn uncertain_commit_exceeds_the_budget_by_a_bounded_amount() {
         let has = |wanted: u64, budget: u64| fits_uncertain_commit(wanted << 20, budget << 20);
-        assert_eq!(
-            [has(64, 0), has(65, 0), has(164, 100), has(200, 100), has(201, 100)],
-            [true, false, true, true, false]
-        );
+        assert_eq!([has(64, 0), has(65, 0)], [true, false]);
+        assert_eq!([has(164, 100), has(200, 100), has(201, 100)], [true, true, false]);
         let mut op = commit("copies=2");
         drop_bytes(&mut op);
         assert_eq!(inline_memory(&op), INLINE_RECORD_BYTES);

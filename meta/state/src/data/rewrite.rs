@@ -141,10 +141,8 @@ mod tests {
 
     fn assert_consistent(state: &State) {
         let restored = restore(image(state)).unwrap();
-        assert_eq!(
-            (check(state), check(&restored), restored.data.usage()),
-            (Ok(()), Ok(()), state.data.usage())
-        );
+        assert_eq!((check(state), check(&restored)), (Ok(()), Ok(())));
+        assert_eq!(restored.data.usage(), state.data.usage());
     }
 
     #[test]

@@ -214,10 +214,8 @@ mod tests {
             events.into_iter().map(|event| event.message).collect::<Vec<_>>().join("\n")
         };
         assert_eq!(observe(0, &members, &report), "");
-        assert_eq!(
-            observe(1, &members, &report),
-            "leader changed: metadata server 1 at m1:1 leads in term 4"
-        );
+        let change = "leader changed: metadata server 1 at m1:1 leads in term 4";
+        assert_eq!(observe(1, &members, &report), change);
         for (silent_ms, change) in [(2_000, "silent"), (0, "back")] {
             members[1].silent_ms = silent_ms;
             assert_eq!(observe(1, &members, &report), format!("metadata server 2 at m2:1 is {change}"));

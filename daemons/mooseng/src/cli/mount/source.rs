@@ -81,11 +81,8 @@ mod tests {
             ("a,b:2,[::1],[::2]:3:/c", Some("a:9421,b:2,[::1]:9421,[::2]:3"), "/c"),
         ] {
             let source: MountSource = text.parse().unwrap();
-            assert_eq!(
-                (source.servers.as_deref(), &*source.directory.to_string()),
-                (servers, directory),
-                "{text}"
-            );
+            assert_eq!(source.servers.as_deref(), servers, "{text}");
+            assert_eq!(source.directory.to_string(), directory, "{text}");
         }
         for text in ["", "a", "/dev/sda", ":/", "a,:/", "a:0:/", "mooseng:a", "mooseng:/a/.."] {
             assert!(text.parse::<MountSource>().is_err(), "{text}");

@@ -25,11 +25,8 @@ impl Cluster {
             let (number, _) =
                 founding.add_host(&host, self.voters.get(index).map(|peer| peer.address.clone()))?;
             if let Some(peer) = self.chunks.get(index) {
-                assert_eq!(
-                    founding.add_disk(number, "data")?,
-                    peer.server,
-                    "the first hosts get the first numbers"
-                );
+                let disk = founding.add_disk(number, "data")?;
+                assert_eq!(disk, peer.server, "the first hosts get the first numbers");
             }
         }
         credentials::save_keys(&self.data, &founding.authority, &founding.master_key)?;
