@@ -49,13 +49,8 @@ impl Node {
             ignoring(ErrorKind::AlreadyExists, fs::create_dir(directory.join(name)))?;
         }
         let directory = directory.canonicalize()?;
-        Ok(Self {
-            id,
-            mount: directory.join("mount"),
-            records: directory.join("published"),
-            stage: Mutex::new(directory.join("stage")),
-            busy: Busy::default(),
-        })
+        let [mount, records, stage] = ["mount", "published", "stage"].map(|name| directory.join(name));
+        Ok(Self { id, mount, records, stage: Mutex::new(stage), busy: Busy::default() })
     }
 
     pub fn publish(&self, request: &NodePublishVolumeRequest) -> Result<Empty, Status> {

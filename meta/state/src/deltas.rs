@@ -3,7 +3,7 @@
 //! The reports are part of a copy of the state, so a rollback takes them back. They are neither hashed nor in an image.
 
 use crate::apply::ApplyContext;
-use crate::{Edit, IntentId, State};
+use crate::{CommitRecord, Edit, IntentId, State};
 use mooseng_core::id::{InodeId, RegionId, SessionId, VolumeId};
 use mooseng_core::namespace::{FileKind, Op, Subject};
 use mooseng_core::time::WallTime;
@@ -90,10 +90,7 @@ impl State {
 
     /// A copy whose directory entries also show the transactions that other groups have committed. It is only good for
     /// listing them.
-    pub fn with_names_of<'a>(
-        &self,
-        commits: impl Iterator<Item = (IntentId, &'a crate::CommitRecord)>,
-    ) -> State {
+    pub fn with_names_of<'a>(&self, commits: impl Iterator<Item = (IntentId, &'a CommitRecord)>) -> State {
         let mut state = self.clone();
         for (_, commit) in
             commits.filter(|(intent, _)| self.transactions.intents_table().get(intent).is_some())

@@ -81,15 +81,10 @@ const CERTIFY: &str = "certify";
 const ROLES: [Role; 1] = [Role::Operator];
 
 pub(super) fn command() -> Command {
-    SECTION
-        .flags(Command::new("console").about("Run a web console"))
-        .mut_args(|flag| flag.global(false))
-        .arg(parent_argument())
-        .arg(
-            Arg::new(CERTIFY).long(CERTIFY).value_name("FILE").value_parser(value_parser!(PathBuf)).help(
-                "Serve nothing; keep a credential in FILE, for a console that may not read an operator's",
-            ),
-        )
+    let certify = Arg::new(CERTIFY).long(CERTIFY).value_name("FILE").value_parser(value_parser!(PathBuf));
+    let help = "Serve nothing; keep a credential in FILE, for a console that may not read an operator's";
+    let command = SECTION.flags(Command::new("console").about("Run a web console"));
+    command.mut_args(|flag| flag.global(false)).arg(parent_argument()).arg(certify.help(help))
 }
 
 pub(super) fn link_command() -> Command {

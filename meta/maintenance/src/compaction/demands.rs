@@ -87,14 +87,13 @@ impl Planner {
         now: Instant,
     ) -> Option<CompactionJob> {
         let ahead = state.extents_from(first, offset).take(EXTENTS_AHEAD);
-        let mut mixed = ahead
-            .take_while(|(inode, _)| inode.slot() == first.slot())
-            .filter(|(inode, extent)| {
-                state.is_mixed_for(*inode, extent.slice)
-                    && self.can_read(state, extent.slice)
-                    && !self.is_being_copied(*inode, now)
-            })
-            .peekable();
+        let in_slot = ahead.take_while(|(inode, _)| inode.slot() == first.slot());
+        let mixed = in_slot.filter(|(inode, extent)| {
+            state.is_mixed_for(*inode, extent.slice)
+                && self.can_read(state, extent.slice)
+                && !self.is_being_copied(*inode, now)
+        });
+        let mut mixed = mixed.peekable();
         let inode = mixed.peek()?.0;
         let extents: Vec<FileExtent> =
             mixed.map_while(|(of, extent)| (of == inode).then_some(extent)).collect();

@@ -181,14 +181,10 @@ impl Members {
         if self.get(newcomer.replica).is_some() {
             plant!("repeated-join-admitted-again", return None, ());
         }
-        let stale_learners = self
-            .iter()
-            .filter(|(_, member)| {
-                plant!("admission-evicts-learners-of-other-servers", member.server == newcomer.server, true)
-                    && member.is_learner()
-            })
-            .map(|(replica, _)| replica)
-            .collect();
+        let is_own =
+            |server| plant!("admission-evicts-learners-of-other-servers", server == newcomer.server, true);
+        let stale = self.iter().filter(|(_, member)| is_own(member.server) && member.is_learner());
+        let stale_learners = stale.map(|(replica, _)| replica).collect();
         Some(MemberChange::Admit { newcomer, stale_learners })
     }
 }

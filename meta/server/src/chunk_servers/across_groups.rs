@@ -117,13 +117,8 @@ fn disk_differences(state: &State, lists: &DiskLists, map_index: u64) -> Vec<Com
         if known.map(|own| (own.process, own.kind, &*own.address, &*own.rack))
             != Some((process, kind, address, rack))
         {
-            commands.push(CommandKind::RegisterServer {
-                server,
-                process,
-                kind,
-                address: address.into(),
-                rack: rack.into(),
-            });
+            let address = address.into();
+            commands.push(CommandKind::RegisterServer { server, process, kind, address, rack: rack.into() });
         }
         let own = state.disks.mode(server);
         let changes = [

@@ -15,7 +15,9 @@ use mooseng_meta_raft::recovery::{RecoveredReplica, Recovery, recover};
 use mooseng_meta_raft::{Replica, stream};
 use mooseng_meta_service::{FileServiceHandle, FileStateMachine};
 use mooseng_meta_state::{State, StateConfig};
-use mooseng_storage::{Journal, Manifest, SnapshotReader, StorageError, StreamId, Tail, snapshot};
+use mooseng_storage::{
+    Journal, JournalRecord, Manifest, SnapshotReader, StorageError, StreamId, Tail, snapshot,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -111,9 +113,7 @@ fn check_listen_address(
     Ok(())
 }
 
-pub(crate) fn by_stream(
-    records: Vec<mooseng_storage::JournalRecord>,
-) -> BTreeMap<StreamId, Vec<(u64, Bytes)>> {
+pub(crate) fn by_stream(records: Vec<JournalRecord>) -> BTreeMap<StreamId, Vec<(u64, Bytes)>> {
     let mut streams: BTreeMap<StreamId, Vec<(u64, Bytes)>> = BTreeMap::new();
     for record in records {
         streams.entry(record.stream).or_default().push((record.position.0, record.bytes));

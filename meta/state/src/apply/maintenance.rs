@@ -22,11 +22,8 @@ pub(super) fn register(
     if server == ServerId(0) || address.is_empty() || address.len().max(rack.len()) > LOCATION_BYTES_MAX {
         return Err(Refusal::Invalid);
     }
-    if state.disks.mode(server).is_retired {
-        return Err(Refusal::ServerRetired);
-    }
-    if state.hosts.is_revoked(&Principal::chunk(server)) || state.hosts.is_revoked(&Principal::chunk(process))
-    {
+    let is_revoked = |number| state.hosts.is_revoked(&Principal::chunk(number));
+    if state.disks.mode(server).is_retired || is_revoked(server) || is_revoked(process) {
         return Err(Refusal::ServerRetired);
     }
     if state.disks.chunk_servers().get(&server).is_none() && state.disks.chunk_servers().len() >= SERVERS_MAX

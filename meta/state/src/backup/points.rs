@@ -158,9 +158,8 @@ impl State {
                 self.backups.points.remove(&number);
             }
             PointCommand::Release { before } if self.backups.points().any(|(number, _)| number == before) => {
-                for (number, _) in
-                    self.backups.point_times().into_iter().filter(|(number, _)| *number < before)
-                {
+                let points = self.backups.point_times().into_iter();
+                for (number, _) in points.filter(|(number, _)| *number < before) {
                     self.backups.points.remove(&number);
                 }
             }

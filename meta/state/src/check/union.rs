@@ -12,9 +12,7 @@ pub fn union(states: &[&State]) -> Result<State, String> {
     let mut union = State::empty(first.config, first.scalars.clone());
     for state in states {
         let mut state = State::clone(state);
-        for (intent, commit) in
-            states.iter().flat_map(|coordinator| coordinator.transactions.commit_records())
-        {
+        for (intent, commit) in states.iter().flat_map(|other| other.transactions.commit_records()) {
             state.resolve(intent, Some(commit));
         }
         union.namespace.join(&state.namespace)?;

@@ -31,11 +31,11 @@ impl Disks {
         self.get(process).is_some() || self.all().any(|(_, disk)| disk.process == process)
     }
 
-    pub fn all(&self) -> impl Iterator<Item = (ServerId, &crate::ChunkServerRecord)> + '_ {
+    pub fn all(&self) -> impl Iterator<Item = (ServerId, &ChunkServerRecord)> + '_ {
         self.chunk_servers.iter().map(|(server, record)| (*server, record))
     }
 
-    pub fn get(&self, server: ServerId) -> Option<&crate::ChunkServerRecord> {
+    pub fn get(&self, server: ServerId) -> Option<&ChunkServerRecord> {
         self.chunk_servers.get(&server)
     }
 

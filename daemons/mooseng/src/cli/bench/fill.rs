@@ -51,15 +51,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<()> {
 }
 
 async fn make_directory(session: &Session, text: String) -> Result<InodeId> {
-    create(session, text, |name| Op::Mkdir {
-        parent: InodeId::ROOT,
-        name,
-        mode: 0o755,
-        umasked: 0,
-        uid: 0,
-        gid: 0,
-    })
-    .await
+    let op = |name| Op::Mkdir { parent: InodeId::ROOT, name, mode: 0o755, umasked: 0, uid: 0, gid: 0 };
+    create(session, text, op).await
 }
 
 async fn fill(session: &Session, parent: InodeId, numbers: Range<u64>) -> Result<()> {

@@ -40,6 +40,12 @@ pub(in crate::cli) fn command() -> Command {
     let flag = |(name, letter, help)| Arg::new(name).short(letter).action(ArgAction::SetTrue).help(help);
     let required = |name, value_name, help| Arg::new(name).value_name(value_name).required(true).help(help);
     let valued = |name, letter, value_name| Arg::new(name).short(letter).value_name(value_name);
+    let flags = [
+        ("sloppy", 's', "Ignore unknown options"),
+        ("fake", 'f', "Check the source and the options, but do not mount"),
+        ("no-mtab", 'n', "No effect: /etc/mtab is never written"),
+        ("verbose", 'v', "Print what was mounted"),
+    ];
     Command::new("mount.mooseng")
         .about("Mount a MooseNG file system, for mount(8) and /etc/fstab")
         .override_usage("mount.mooseng SOURCE MOUNTPOINT [-sfnv] [-o OPTION,…] [-t TYPE]")
@@ -48,15 +54,7 @@ pub(in crate::cli) fn command() -> Command {
         .arg(
             required("point", "MOUNTPOINT", "The directory to mount on").value_parser(value_parser!(PathBuf)),
         )
-        .args(
-            [
-                ("sloppy", 's', "Ignore unknown options"),
-                ("fake", 'f', "Check the source and the options, but do not mount"),
-                ("no-mtab", 'n', "No effect: /etc/mtab is never written"),
-                ("verbose", 'v', "Print what was mounted"),
-            ]
-            .map(flag),
-        )
+        .args(flags.map(flag))
         .arg(valued("options", 'o', "OPTION,…").action(ArgAction::Append).help("Mount options"))
         .arg(valued("type", 't', "TYPE").help("No effect"))
         .arg(valued("namespace", 'N', "NAMESPACE").hide(true))

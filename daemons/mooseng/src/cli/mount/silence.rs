@@ -14,16 +14,15 @@ pub(super) async fn log_changes(env: RealEnv, silence: LeaderSilence) {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let long = silence.get().filter(|(span, _)| *span >= SILENCE_MIN);
         match (std::mem::replace(&mut is_reported, long.is_some()), long) {
-            (false, Some((span, why))) => env.log_event(&LogEvent::new(
-                LogLevel::Warning,
-                "leader_silent",
-                format_args!("no metadata leader has answered for {} s, still trying; {why}", span.as_secs()),
-            )),
-            (true, None) => env.log_event(&LogEvent::new(
-                LogLevel::Warning,
-                "leader_back",
-                "a metadata leader answers again",
-            )),
+            (false, Some((span, why))) => {
+                let line =
+                    format!("no metadata leader has answered for {} s, still trying; {why}", span.as_secs());
+                env.log_event(&LogEvent::new(LogLevel::Warning, "leader_silent", line));
+            }
+            (true, None) => {
+                let line = "a metadata leader answers again";
+                env.log_event(&LogEvent::new(LogLevel::Warning, "leader_back", line));
+            }
             _ => {}
         }
     }

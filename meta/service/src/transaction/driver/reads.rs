@@ -54,11 +54,10 @@ impl FileStateMachine {
         let result = match result {
             Ok(_) if !self.group.state.sessions.contains(read.session) => ReadReply::UnknownSession,
             // The directory may have left the export meanwhile.
-            Ok((outcome, index)) => self.confine_read(&mut read).unwrap_or(ReadReply::Outcome(
-                outcome,
-                index.max(applied),
-                Grant::default(),
-            )),
+            Ok((outcome, index)) => {
+                let reply = ReadReply::Outcome(outcome, index.max(applied), Grant::default());
+                self.confine_read(&mut read).unwrap_or(reply)
+            }
             Err(obstacle) => return drop(read.reply.send(Err(denial(obstacle)))),
         };
         if let (ReadRequest::Open { inode, .. }, ReadReply::Outcome(Ok(_), ..)) = (&read.request, &result)
