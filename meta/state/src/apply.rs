@@ -14,7 +14,7 @@ use crate::namespace::{attr, create, flags, plan, set_xattr, unlink};
 use crate::quota::set_quota;
 use crate::sessions::SessionRequest;
 use crate::transaction::footprint::Paths;
-use crate::{data, delegations, groups, hierarchy, locks, trash, volumes};
+use crate::{Result, data, delegations, groups, hierarchy, locks, trash, volumes};
 
 use crate::command::{Applied, Command, CommandKind, Effect, Plan, Reply};
 use crate::{AllocatedReplica, Inode, State, sessions};
@@ -52,7 +52,7 @@ impl<'a> ApplyContext<'a> {
     }
 
     /// Is `above`, a child of one parent of a rename, the other parent `below` or one of its ancestors?
-    pub(crate) fn is_ancestor(&self, above: InodeId, below: InodeId) -> Result<bool, Refusal> {
+    pub(crate) fn is_ancestor(&self, above: InodeId, below: InodeId) -> Result<bool> {
         self.paths.ok_or(Refusal::Stale)?.is_ancestor(above, below)
     }
 }
@@ -82,12 +82,7 @@ pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Com
 }
 
 /// A rule without a reply of its own ends in `Done`.
-fn dispatch(
-    state: &mut State,
-    term: u64,
-    command: &Command,
-    effects: &mut Vec<Effect>,
-) -> Result<Reply, Refusal> {
+fn dispatch(state: &mut State, term: u64, command: &Command, effects: &mut Vec<Effect>) -> Result<Reply> {
     let time = command.time;
     match &command.kind {
         kind if kind.level() > state.level() => return Err(Refusal::Unsupported),
@@ -174,7 +169,7 @@ pub fn execute(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {
 }
 
 /// Refuses a change of an inode that the trash or a flag protects. It comes before every rule.
-pub(crate) fn check_target(state: &State, op: &Op) -> Result<(), Refusal> {
+pub(crate) fn check_target(state: &State, op: &Op) -> Result<()> {
     trash::refuse_hidden(state, op)?;
     flags::check_data_change(state, op)
 }

@@ -3,7 +3,7 @@
 //! A metalogger can replace only its latest mark. Whatever it reports, the marks of its last 366 days stay.
 
 use crate::subject::subject;
-use crate::{Hosts, SmallTable, fields};
+use crate::{Hosts, Result, SmallTable, fields};
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::Refusal;
@@ -94,12 +94,7 @@ impl Chains {
         })
     }
 
-    pub(crate) fn apply_chain(
-        &mut self,
-        hosts: &Hosts,
-        time: WallTime,
-        report: &ChainReport,
-    ) -> Result<(), Refusal> {
+    pub(crate) fn apply_chain(&mut self, hosts: &Hosts, time: WallTime, report: &ChainReport) -> Result<()> {
         let principal = report.principal.parse::<Principal>().map_err(|_| Refusal::Invalid)?;
         let key = PrincipalId::of(&principal).0;
         let mark = Mark { time, round: report.round };

@@ -25,7 +25,7 @@ mod tests;
 use crate::backup::generation::Generation;
 use crate::command::BackupCommand;
 use crate::subject::subject;
-use crate::{BySlot, HeldBackups, Scalars, Settings, SmallTable, State, StateTable, fields};
+use crate::{BySlot, HeldBackups, Result, Scalars, Settings, SmallTable, State, StateTable, fields};
 use mooseng_core::id::{GroupId, SliceId};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::plant;
@@ -94,7 +94,7 @@ impl Backups {
         self.records.iter().filter(move |(_, backup)| backup.stage == stage).map(|(index, _)| *index)
     }
 
-    fn begin(&mut self, scalars: &Scalars, time: WallTime) -> Result<(), Refusal> {
+    fn begin(&mut self, scalars: &Scalars, time: WallTime) -> Result<()> {
         if self.confirmed().count() >= BACKUPS_MAX {
             return Err(Refusal::NoSpace);
         }
@@ -155,7 +155,7 @@ impl State {
     }
 
     /// Applies a step of a backup. A step that names a backup in the wrong stage is refused.
-    pub(crate) fn apply_backup(&mut self, time: WallTime, command: &BackupCommand) -> Result<(), Refusal> {
+    pub(crate) fn apply_backup(&mut self, time: WallTime, command: &BackupCommand) -> Result<()> {
         let is_confirmed = |index| self.backups.confirmed().any(|(other, _)| other == index);
         match *command {
             BackupCommand::Begin => self.backups.begin(&self.scalars, time)?,

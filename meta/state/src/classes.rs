@@ -1,7 +1,7 @@
 //! The root group's definitions of named storage classes. No rule of `apply` depends on them, and none is ever deleted.
 
 use crate::subject::subject;
-use crate::{SliceTime, SmallTable, State, fields};
+use crate::{Result, SliceTime, SmallTable, State, fields};
 use mooseng_core::class::{CLASSES_MAX, ClassDefinition, ClassId, Classes};
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::label::Label;
@@ -83,7 +83,7 @@ impl State {
         }
     }
 
-    pub(crate) fn apply_classes(&mut self, command: &ClassCommand) -> Result<(), Refusal> {
+    pub(crate) fn apply_classes(&mut self, command: &ClassCommand) -> Result<()> {
         match command {
             ClassCommand::Define(definition) => {
                 let id = self.admit_class(definition).map_err(|_| Refusal::Invalid)?;

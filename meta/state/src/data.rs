@@ -36,7 +36,7 @@ use crate::subject::subject;
 use crate::undo::is_undo_file;
 use crate::{
     BySlot, ClassTotal, Cut, ExtentKey, FileChange, FormatTotal, Garbage, Inline, Inode, Live, Pending,
-    SliceChange, SliceCounter, SliceMark, SliceSets, SliceState, State, StateTable, Usage,
+    Result, SliceChange, SliceCounter, SliceMark, SliceSets, SliceState, State, StateTable, Usage,
 };
 use mooseng_core::class::FileClass;
 use mooseng_core::extent::{GRANT_MAX, SIZE_MAX};
@@ -280,7 +280,7 @@ pub(super) fn clear_unsaved(state: &mut State, inode: InodeId, from: u64, to: u6
 }
 
 /// Like [`check_file`], for the operations of workers. They also apply to undo files.
-fn check_stored_file(state: &State, inode: InodeId) -> Result<Attr, Refusal> {
+fn check_stored_file(state: &State, inode: InodeId) -> Result<Attr> {
     if is_undo_file(inode) {
         state.storage_attr(inode).ok_or(Refusal::Stale)
     } else {
@@ -289,7 +289,7 @@ fn check_stored_file(state: &State, inode: InodeId) -> Result<Attr, Refusal> {
 }
 
 /// Returns the inode's attributes if it is a regular file.
-pub(super) fn check_file(state: &State, inode: InodeId) -> Result<Attr, Refusal> {
+pub(super) fn check_file(state: &State, inode: InodeId) -> Result<Attr> {
     let record = state.namespace.inodes().get(&inode).ok_or(Refusal::Stale)?;
     match record.kind {
         FileKind::Regular => Ok(record.attr(inode)),

@@ -5,7 +5,7 @@ pub mod residence;
 
 use crate::command::Reply;
 use crate::subject::subject;
-use crate::{Keyed, Nonce, SmallTable, State, StateTable, fields};
+use crate::{Keyed, Nonce, Result, SmallTable, State, StateTable, fields};
 use mooseng_core::capability::{Key, PartAccess, PrincipalId};
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::cross_checksum::ContentId;
@@ -118,7 +118,7 @@ impl Exports {
         self.access_keys.get(&())
     }
 
-    pub(crate) fn revoke(&mut self, principal: PrincipalId) -> Result<(), Refusal> {
+    pub(crate) fn revoke(&mut self, principal: PrincipalId) -> Result<()> {
         let epoch = self.keys().ok_or(Refusal::NotFound)?.epoch;
         let revoke = |record: &mut ExportRecord| record.revoked = record.revoked.or(Some(epoch));
         self.records.change(&principal, revoke).map(drop).ok_or(Refusal::NotFound)
@@ -151,7 +151,7 @@ impl Exports {
         }
     }
 
-    fn rotate_keys(&mut self, epoch: u64, key: &Key) -> Result<(), Refusal> {
+    fn rotate_keys(&mut self, epoch: u64, key: &Key) -> Result<()> {
         let (tag_key, epoch_keys) = match self.keys() {
             None if epoch == 1 => (key.derive(0), [1, 2, 3].map(|at| key.derive(at))),
             Some(&AccessKeys { epoch: ending, tag_key, epoch_keys: [current, _, next] })
@@ -183,7 +183,7 @@ impl State {
     }
 
     /// Refuses a copy that may be older than a revocation.
-    pub(crate) fn adopt_export(&mut self, copy: &ExportCopy) -> Result<(), Refusal> {
+    pub(crate) fn adopt_export(&mut self, copy: &ExportCopy) -> Result<()> {
         if copy.map_index < self.layout.map_index() {
             return Err(Refusal::Conflict);
         }
@@ -216,7 +216,7 @@ pub fn apply(state: &mut State, command: &ExportCommand) -> Reply {
     result.map_or_else(Reply::Refused, |()| Reply::Done)
 }
 
-fn grant(state: &mut State, export: &Export) -> Result<(), Refusal> {
+fn grant(state: &mut State, export: &Export) -> Result<()> {
     let principal = PrincipalId::of(&export.principal);
     state.exports.keys().ok_or(Refusal::Invalid)?;
     if state.layout.owns(export.root) {

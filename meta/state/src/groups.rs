@@ -18,7 +18,7 @@ use crate::command::{Effect, GroupCommand, Plan, Reply, SlotCommand};
 use crate::delegations::{self, BatchTerms};
 use crate::sessions::{self, SessionRequest};
 use crate::subject::subject;
-use crate::{AllocatedReplica, Payer, Placement, SmallTable, State, volumes};
+use crate::{AllocatedReplica, Payer, Placement, Result, SmallTable, State, volumes};
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::id::{GroupId, IdKind, InodeId};
 use mooseng_core::namespace::{Op, Refusal};
@@ -50,7 +50,7 @@ pub(super) fn apply(
     time: WallTime,
     command: &GroupCommand,
     effects: &mut Vec<Effect>,
-) -> Result<Reply, Refusal> {
+) -> Result<Reply> {
     match command {
         GroupCommand::RegisterSession { .. }
         | GroupCommand::EndSessions { .. }

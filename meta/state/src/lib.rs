@@ -122,3 +122,5 @@ pub use transaction::intent::{Age, Aspect, CallId, Intent, IntentId, Item, Trans
 pub use trash::Trash;
 pub use undo::Undo;
 pub use volumes::Volumes;
+
+type Result<T, E = mooseng_core::namespace::Refusal> = std::result::Result<T, E>;

@@ -5,7 +5,7 @@ pub(crate) mod records;
 
 use crate::apply::ApplyContext;
 use crate::subject::subject;
-use crate::{LockTable, State, data};
+use crate::{LockTable, Result, State, data};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
     Answer, FILE_LOCKS_MAX, FileLock, LockOwner, LockRange, Outcome, Refusal, SESSION_LOCKS_MAX,
@@ -56,7 +56,7 @@ pub(super) fn unlock(
     Ok(Answer::Done)
 }
 
-fn check_limits(state: &State, ctx: &ApplyContext<'_>, inode: InodeId, growth: usize) -> Result<(), Refusal> {
+fn check_limits(state: &State, ctx: &ApplyContext<'_>, inode: InodeId, growth: usize) -> Result<()> {
     if growth == 0 {
         return Ok(());
     }

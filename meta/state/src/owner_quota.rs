@@ -14,7 +14,7 @@ pub use reports::{CapReport, CapReporter, CapRow, OwnerPage, ReportId};
 use crate::command::{CommandKind, GroupCommand};
 use crate::namespace::inode_table::{Charge, OwnerSums};
 use crate::subject::subject;
-use crate::{SmallTable, State, StateTable, fields};
+use crate::{Result, SmallTable, State, StateTable, fields};
 use mooseng_core::id::GroupId;
 use mooseng_core::namespace::{Quota, QuotaLimits, Refusal};
 use mooseng_core::owner::{OWNER_QUOTAS_MAX, Owner, OwnerUse};
@@ -82,7 +82,7 @@ impl State {
         caps.filter(|(owner, cap)| cap.is_over_limit(self.namespace.owner_use(*owner))).count()
     }
 
-    pub(crate) fn apply_owners(&mut self, command: &OwnerCommand) -> Result<(), Refusal> {
+    pub(crate) fn apply_owners(&mut self, command: &OwnerCommand) -> Result<()> {
         match command {
             OwnerCommand::SetQuota { owner, limits } => return self.set_owner_quota(*owner, *limits),
             OwnerCommand::UpdateCaps(updates) => {
@@ -96,7 +96,7 @@ impl State {
         Ok(())
     }
 
-    fn set_owner_quota(&mut self, owner: Owner, limits: QuotaLimits) -> Result<(), Refusal> {
+    fn set_owner_quota(&mut self, owner: Owner, limits: QuotaLimits) -> Result<()> {
         if self.layout.group() != GroupId::ROOT || !limits.is_valid() {
             return Err(Refusal::Invalid);
         }

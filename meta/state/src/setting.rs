@@ -2,7 +2,7 @@
 //! follows its own configuration.
 
 use crate::subject::subject;
-use crate::{SmallTable, State, fields};
+use crate::{Result, SmallTable, State, fields};
 use mooseng_core::label::Label;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::schedule::PointSchedule;
@@ -39,7 +39,7 @@ impl Settings {
 }
 
 impl State {
-    pub(crate) fn apply_setting(&mut self, setting: Setting, value: Option<u64>) -> Result<(), Refusal> {
+    pub(crate) fn apply_setting(&mut self, setting: Setting, value: Option<u64>) -> Result<()> {
         match value {
             Some(value) if setting.check(value).is_err() => return Err(Refusal::Invalid),
             Some(value) => self.settings.records.insert(setting, SettingValue(value)),

@@ -7,9 +7,9 @@ use crate::subject::subjects::subjects;
 use crate::subject::{SlotSubject, Subject, assert_distinct};
 use crate::{
     AnswerKey, Backups, Chains, Data, Delegations, Disks, EntryKey, EntryLookup, Exports, Hosts, Inode, Keys,
-    LastMoves, Layout, Locks, Moves, NamedClasses, Namespace, OwnerQuotas, Payer, Quotas, Reader, Sessions,
-    Settings, Shortage, SlotSet, Snapshots, StateConfig, TableVisitor, Transactions, Trash, Undo, Volumes,
-    fields, hierarchy,
+    LastMoves, Layout, Locks, Moves, NamedClasses, Namespace, OwnerQuotas, Payer, Quotas, Reader, Result,
+    Sessions, Settings, Shortage, SlotSet, Snapshots, StateConfig, TableVisitor, Transactions, Trash, Undo,
+    Volumes, fields, hierarchy,
 };
 use mooseng_core::age::ClockHistory;
 use mooseng_core::codec::{COUNT_MAX, Field};
@@ -232,7 +232,7 @@ impl State {
         EntryLookup::Free(EntryKey { directory, cookie: free })
     }
 
-    pub fn find(&self, directory: InodeId, name: &Name) -> Result<(EntryKey, InodeId), Refusal> {
+    pub fn find(&self, directory: InodeId, name: &Name) -> Result<(EntryKey, InodeId)> {
         match self.lookup_entry(directory, name) {
             EntryLookup::Taken(key, inode) => Ok((key, inode)),
             EntryLookup::Free(_) | EntryLookup::Full => Err(Refusal::NotFound),

@@ -28,7 +28,7 @@ pub(crate) use removal::RemovedEntry;
 
 use crate::apply::{ApplyContext, update};
 use crate::subject::subject;
-use crate::{BySlot, Inode, Namespace, SmallTable, State, StateTable};
+use crate::{BySlot, Inode, Namespace, Result, SmallTable, State, StateTable};
 use mooseng_core::history::Retention;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Attr, Op, Outcome, Refusal, Shape, Subject};
@@ -75,7 +75,7 @@ pub(crate) fn set_retention(
 }
 
 /// Refuses an operation on a hidden file. Compaction goes on.
-pub(crate) fn refuse_hidden(state: &State, op: &Op) -> Result<(), Refusal> {
+pub(crate) fn refuse_hidden(state: &State, op: &Op) -> Result<()> {
     let Shape { subject, inodes: [Some(inode), _], .. } = op.shape() else { return Ok(()) };
     let is_refused = !matches!(subject, Subject::Grant | Subject::Slices) && state.is_hidden(inode);
     if is_refused { Err(Refusal::Stale) } else { Ok(()) }

@@ -6,7 +6,7 @@ mod later_bytes;
 pub use ascent::{Ascent, AscentEnd, Ascents};
 pub use later_bytes::SharedExtents;
 
-use crate::State;
+use crate::{Result, State};
 use mooseng_core::history::{Snapshot, View};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, FileKind, Outcome, Query, Refusal};
@@ -20,13 +20,7 @@ pub fn query(state: &State, view: View, caller: &Caller, query: &Query) -> Outco
 }
 
 /// Checks a permission as it is in the view.
-pub fn may(
-    state: &State,
-    view: View,
-    caller: &Caller,
-    inode: InodeId,
-    access: Access,
-) -> Result<(), Refusal> {
+pub fn may(state: &State, view: View, caller: &Caller, inode: InodeId, access: Access) -> Result<()> {
     query(state, view, caller, &Query::Access { inode, access }).map(drop)
 }
 

@@ -1,6 +1,6 @@
 //! Commands from the leader's maintenance tasks: chunk server registration, garbage collection and repair.
 
-use crate::{Backups, ChunkServerRecord, Data, LOCATION_BYTES_MAX, State};
+use crate::{Backups, ChunkServerRecord, Data, LOCATION_BYTES_MAX, Result, State};
 use mooseng_core::id::{InodeId, ServerId, SliceId};
 use mooseng_core::identity::Principal;
 use mooseng_core::label::DiskKind;
@@ -18,7 +18,7 @@ pub(super) fn register(
     kind: DiskKind,
     address: &str,
     rack: &str,
-) -> Result<(), Refusal> {
+) -> Result<()> {
     if server == ServerId(0) || address.is_empty() || address.len().max(rack.len()) > LOCATION_BYTES_MAX {
         return Err(Refusal::Invalid);
     }
@@ -68,7 +68,7 @@ pub(super) fn move_part(
     index: u8,
     source: Option<ServerId>,
     target: Option<ServerId>,
-) -> Result<(), Refusal> {
+) -> Result<()> {
     let Some(live) = state.data.live().get(&slice) else {
         probe!("a part of a deleted slice was rebuilt");
         return Err(Refusal::Conflict);

@@ -9,7 +9,7 @@
 //! The root group lists them apart from the operator's backups, so neither aborts or releases the other. A point is
 //! named by the log index of its `Begin`, and holds slices as a backup does.
 
-use crate::{Backups, Layout, Settings, SmallTable, State, Table, fields};
+use crate::{Backups, Layout, Result, Settings, SmallTable, State, Table, fields};
 use mooseng_core::id::GroupId;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::probe;
@@ -132,7 +132,7 @@ impl State {
         hashes.into_iter().fold(0, u128::wrapping_add) as u64
     }
 
-    pub(super) fn apply_point(&mut self, time: WallTime, command: &PointCommand) -> Result<(), Refusal> {
+    pub(super) fn apply_point(&mut self, time: WallTime, command: &PointCommand) -> Result<()> {
         let running = self.backups.running_point().map(|(number, _)| number);
         match *command {
             PointCommand::Begin { is_early }

@@ -2,7 +2,7 @@
 //!
 //! A bucket has the only copy of its slices. So a heartbeat alone must not make one.
 
-use crate::{Disks, fields};
+use crate::{Disks, Result, fields};
 use mooseng_core::id::ServerId;
 use mooseng_core::label::Label;
 use mooseng_core::namespace::Refusal;
@@ -40,7 +40,7 @@ impl Disks {
         label: Label,
         bucket: ServerId,
         added: &BTreeSet<ServerId>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<()> {
         if !bucket.is_bucket() || added.is_empty() {
             return Err(Refusal::Invalid);
         }

@@ -1,7 +1,7 @@
 //! The operator's last order to rebalance the chunk servers, and how it ended. [`mooseng_meta_maintenance::repair`] acts on it.
 
 use crate::command::RebalanceChange;
-use crate::{Disks, Scalars, fields};
+use crate::{Disks, Result, Scalars, fields};
 use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::plant;
@@ -68,11 +68,7 @@ impl Disks {
             .is_none_or(|own| (own.started, own.is_stopped) < (order.started, order.is_stopped))
     }
 
-    pub(crate) fn apply_rebalance(
-        &mut self,
-        scalars: &Scalars,
-        change: RebalanceChange,
-    ) -> Result<(), Refusal> {
+    pub(crate) fn apply_rebalance(&mut self, scalars: &Scalars, change: RebalanceChange) -> Result<()> {
         let record = match (change, self.running_rebalance()) {
             (RebalanceChange::Start { threshold_percent }, _) => {
                 if !Rebalance::THRESHOLDS_PERCENT.contains(&threshold_percent) {

@@ -1,7 +1,7 @@
 //! Labels, drains, maintains and retires chunk servers. [`mooseng_meta_maintenance::repair`] acts on the resulting records.
 
 use crate::command::ModeChange;
-use crate::{ChunkServerRecord, Maintenance, ServerMode, State};
+use crate::{ChunkServerRecord, Maintenance, Result, ServerMode, State};
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::setting::Drain;
@@ -9,7 +9,7 @@ use mooseng_core::setting::Drain;
 /// Max servers with a record. Nearly all of them are retired.
 const MODES_MAX: usize = 100_000;
 
-pub(crate) fn change(state: &mut State, server: ServerId, change: ModeChange) -> Result<(), Refusal> {
+pub(crate) fn change(state: &mut State, server: ServerId, change: ModeChange) -> Result<()> {
     let mode = changed_mode(state, server, change)?;
     state.disks.set_mode(server, mode);
     if mode.is_retired {
@@ -23,7 +23,7 @@ pub(crate) fn change(state: &mut State, server: ServerId, change: ModeChange) ->
     Ok(())
 }
 
-fn changed_mode(state: &State, server: ServerId, change: ModeChange) -> Result<ServerMode, Refusal> {
+fn changed_mode(state: &State, server: ServerId, change: ModeChange) -> Result<ServerMode> {
     let (mode, index) = (state.disks.mode(server), state.applied());
     if state.disks.server_modes.get(&server).is_none() && state.disks.server_modes.len() >= MODES_MAX {
         return Err(Refusal::NoSpace);

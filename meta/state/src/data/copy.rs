@@ -6,7 +6,7 @@ use super::{check_file, clear, mark_written};
 use crate::apply::{ApplyContext, DataMode, check_target, update};
 use crate::data::loans::LoanSerial;
 use crate::exports::reach::may_use;
-use crate::{Aspect, CommitRecord, Edit, Fact, IntentId, Item, State, TransactionId};
+use crate::{Aspect, CommitRecord, Edit, Fact, IntentId, Item, Result, State, TransactionId};
 use mooseng_core::class::SLICE_BYTES_MAX;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, SIZE_MAX, total_length};
 use mooseng_core::history::View;
@@ -148,7 +148,7 @@ fn read_source(
     ctx: &ApplyContext<'_>,
     ranges: Ranges,
     remote: Option<&Fact>,
-) -> Result<SourceRange, Refusal> {
+) -> Result<SourceRange> {
     let Some(fact) = remote else {
         check(state, ctx, ranges)?;
         return Ok(state.source_range(ranges.source, ranges.source_offset, ranges.length));
@@ -165,7 +165,7 @@ fn read_past(
     ctx: &ApplyContext<'_>,
     ranges: Ranges,
     remote: Option<&Fact>,
-) -> Result<SourceRange, Refusal> {
+) -> Result<SourceRange> {
     let Ranges { source, view, source_offset: offset, inode, length, .. } = ranges;
     let item = Item { inode: source, aspect: Aspect::Range { view, offset, length, borrower: inode.slot() } };
     let fact = remote.cloned().unwrap_or_else(|| state.fact(&item));
@@ -183,7 +183,7 @@ fn read_past(
     Ok(range)
 }
 
-fn check(state: &State, ctx: &ApplyContext<'_>, ranges: Ranges) -> Result<(), Refusal> {
+fn check(state: &State, ctx: &ApplyContext<'_>, ranges: Ranges) -> Result<()> {
     let source = ranges.source;
     // The gate of exports cannot see a source in another group.
     if let Some(rule) = state.session_rule(ctx.session) {
@@ -201,7 +201,7 @@ fn check(state: &State, ctx: &ApplyContext<'_>, ranges: Ranges) -> Result<(), Re
     check_bounds(ranges, attr.size)
 }
 
-fn check_bounds(ranges: Ranges, source_size: u64) -> Result<(), Refusal> {
+fn check_bounds(ranges: Ranges, source_size: u64) -> Result<()> {
     let Ranges { source, view, source_offset, inode, offset, length } = ranges;
     let in_bounds = |from: u64| from.checked_add(length).is_some_and(|end| end <= SIZE_MAX);
     let overlap = view == View::Live && source == inode && source_offset.abs_diff(offset) < length;
@@ -212,7 +212,7 @@ fn check_bounds(ranges: Ranges, source_size: u64) -> Result<(), Refusal> {
 }
 
 /// Returns the extents of the source range, shifted to the target offset.
-fn target_extents(range: &SourceRange, ranges: Ranges) -> Result<Vec<FileExtent>, Refusal> {
+fn target_extents(range: &SourceRange, ranges: Ranges) -> Result<Vec<FileExtent>> {
     let Ranges { source_offset, offset, length, .. } = ranges;
     if !range.is_within(source_offset, source_offset + length) {
         return Err(Refusal::Invalid);

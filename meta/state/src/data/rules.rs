@@ -1,7 +1,7 @@
 //! Validation of commits.
 
 use super::slice::REMOTE_DIGEST;
-use crate::{SliceState, State};
+use crate::{Result, SliceState, State};
 use mooseng_core::blocks::{Codec, is_stored_length};
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, COMMIT_SLICES_MAX, INLINE_BYTES_MAX, SIZE_MAX};
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
@@ -17,7 +17,7 @@ pub(crate) fn check(
     inode: InodeId,
     slices: &[NewSlice],
     extents: &[FileExtent],
-) -> Result<(), Refusal> {
+) -> Result<()> {
     if slices.len() > COMMIT_SLICES_MAX || extents.is_empty() || extents.len() > COMMIT_EXTENTS_MAX {
         return Err(Refusal::Invalid);
     }
@@ -50,7 +50,7 @@ pub(crate) fn check(
 }
 
 /// Validates a slice that replaces inline slices or a stored one.
-pub(super) fn check_replacement(state: &State, session: SessionId, info: &NewSlice) -> Result<(), Refusal> {
+pub(super) fn check_replacement(state: &State, session: SessionId, info: &NewSlice) -> Result<()> {
     if info.is_inline() || !is_consistent(info) {
         return Err(Refusal::Invalid);
     }
@@ -69,7 +69,7 @@ pub(crate) fn is_usable(state: &State, session: SessionId, info: &NewSlice) -> b
 }
 
 /// A part on a retired server is lost, although its writer saw it become durable.
-fn check_parts(state: &State, info: &NewSlice) -> Result<(), Refusal> {
+fn check_parts(state: &State, info: &NewSlice) -> Result<()> {
     if info.parts.iter().flatten().any(|server| state.disks.mode(*server).refuses_parts()) {
         probe!("a commit names a retired chunk server");
         return Err(Refusal::ServerRetired);
@@ -117,7 +117,7 @@ fn is_consistent(info: &NewSlice) -> bool {
 
 /// Returns a commit's extents at their final offsets. Appends move to the end of the file and are split at
 /// chunk boundaries.
-pub(crate) fn placed(extents: &[FileExtent], size: u64, append: bool) -> Result<Vec<FileExtent>, Refusal> {
+pub(crate) fn placed(extents: &[FileExtent], size: u64, append: bool) -> Result<Vec<FileExtent>> {
     let base = extents.first().map_or(0, |first| first.offset);
     if !append || base == size {
         return Ok(extents.to_vec());

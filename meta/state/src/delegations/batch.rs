@@ -10,7 +10,7 @@ use crate::apply::{ApplyContext, execute};
 use crate::command::Reply;
 use crate::exports::reach::may_use;
 use crate::sessions::{self, SessionRequest};
-use crate::{Payer, State, data, hierarchy, volumes};
+use crate::{Payer, Result, State, data, hierarchy, volumes};
 use mooseng_core::delegation::{
     BatchAnswer, DELEGATED_ENTRIES_MAX, DirectoryGrant, IdRange, LocalAction, LocalAppend, LocalBatch,
     LocalChange,
@@ -80,7 +80,7 @@ struct Run<'a> {
 
 impl Run<'_> {
     /// Ends at the first refusal, when the volume must wait, or when truncations have used up the entry's deletions.
-    fn apply_changes(&mut self) -> Result<(), Refusal> {
+    fn apply_changes(&mut self) -> Result<()> {
         let batch = self.batch;
         for change in &batch.changes {
             if batch.slot.volume().is_some_and(|volume| self.state.has_queued_steps(volume)) {
@@ -96,7 +96,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn apply_local(&mut self, change: &LocalChange) -> Result<(), Refusal> {
+    fn apply_local(&mut self, change: &LocalChange) -> Result<()> {
         let tenure = self.state.delegations.tenure_record(self.ctx.session);
         let mut change = change.confined(self.rule.as_ref())?;
         change.time = change.time.max(tenure.time).min(self.ctx.time);
@@ -149,11 +149,7 @@ impl Run<'_> {
     }
 
     /// Commits the slices, or else the bytes as an inline slice, which is pending only during this call.
-    fn append(
-        &mut self,
-        change: &LocalChange,
-        append: &LocalAppend,
-    ) -> Result<(Answer, Option<SliceId>), Refusal> {
+    fn append(&mut self, change: &LocalChange, append: &LocalAppend) -> Result<(Answer, Option<SliceId>)> {
         let LocalAppend { inode, offset, mtime, clear_set_id, .. } = *append;
         if let Some(rule) = &self.rule {
             may_use(self.state, rule, inode, Access::WRITE)?;

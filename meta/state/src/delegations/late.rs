@@ -3,7 +3,7 @@
 //!
 //! An id leaves its record when a file gets it, so none is used twice. A file whose id is not here gets a new one.
 
-use crate::{Delegations, Fact, IntentId, State, fields};
+use crate::{Delegations, Fact, IntentId, Result, State, fields};
 use mooseng_core::checksum::crc32c;
 use mooseng_core::delegation::{Credit, IdRange, LateTerms};
 use mooseng_core::id::{IdKind, InodeId, SessionId};
@@ -151,7 +151,7 @@ impl State {
         op: &Op,
         named: [Option<InodeId>; 2],
         held: &[(IntentId, &Fact)],
-    ) -> Result<(), Refusal> {
+    ) -> Result<()> {
         terms.check(op, named)?;
         if let Some(inode) = terms.guarded(op) {
             let remote =

@@ -4,7 +4,7 @@
 //! the request with the verdict. It remembers the good verdicts for [`REACH_LIFETIME`].
 
 use super::residence::MoveTime;
-use crate::{State, fields};
+use crate::{Result, State, fields};
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::export::{Export, ExportRule};
 use mooseng_core::id::{GroupId, InodeId};
@@ -126,7 +126,7 @@ fn undecided(state: &State, directory: InodeId) -> Option<Undecided> {
 
 /// Could any user of this export open the file with `access`? Requests on open files name no user, and a
 /// hostile mount skips the open. As with NFS, the owner always may, because it could change the mode.
-pub fn may_use(state: &State, rule: &ExportRule, inode: InodeId, access: Access) -> Result<(), Refusal> {
+pub fn may_use(state: &State, rule: &ExportRule, inode: InodeId, access: Access) -> Result<()> {
     let Ok(record) = state.namespace.inode_with_acl(inode) else { return Ok(()) };
     if rule.squash_uid(record.uid) == record.uid {
         return Ok(());

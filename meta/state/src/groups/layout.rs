@@ -1,6 +1,6 @@
 //! The root group's table of groups. The groups that the cluster began with need no record. No number is reused.
 
-use crate::{Layout, Removal, Scalars, State, StateConfig, fields};
+use crate::{Layout, Removal, Result, Scalars, State, StateConfig, fields};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::Refusal;
@@ -125,7 +125,7 @@ impl Layout {
         config: &StateConfig,
         scalars: &Scalars,
         command: &LayoutCommand,
-    ) -> Result<(), Refusal> {
+    ) -> Result<()> {
         let last = self.last_group();
         match *command {
             _ if self.group() != GroupId::ROOT => return Err(Refusal::Invalid),

@@ -3,7 +3,7 @@
 //! A closed group has nothing that another group needs, and never gets anything. Only clients may still need its
 //! cached replies.
 
-use crate::{Layout, Scalars, State, fields};
+use crate::{Layout, Result, Scalars, State, fields};
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::namespace::Refusal;
 
@@ -47,7 +47,7 @@ impl Layout {
         scalars: &Scalars,
         group: GroupId,
         from: Option<Removal>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<()> {
         if self.removal(group) != from || !self.ready_groups().any(|ready| ready == group) {
             return Err(Refusal::Conflict);
         }

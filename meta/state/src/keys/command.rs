@@ -2,7 +2,7 @@
 
 use super::{KeyCounters, KeyRecord, SealedKey};
 use crate::command::Reply;
-use crate::{Hosts, Keys, State, fields};
+use crate::{Hosts, Keys, Result, State, fields};
 use mooseng_core::id::GroupId;
 use mooseng_core::key::{KeyName, KeyVersion};
 use mooseng_core::namespace::Refusal;
@@ -49,7 +49,7 @@ impl Keys {
         hosts: &Hosts,
         record: KeyRecord,
         previous: Option<KeyVersion>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<()> {
         if self.key_after(&record.name, previous).is_some() {
             return Ok(());
         }

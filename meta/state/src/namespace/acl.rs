@@ -1,6 +1,6 @@
 //! ACLs: one record for each. An inode without any has no record, and is never looked up here.
 
-use crate::{Inode, Namespace};
+use crate::{Inode, Namespace, Result};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::permission::WithAcl;
 use mooseng_core::namespace::{Acl, AclKind, AclSummary, FileKind, Refusal};
@@ -28,7 +28,7 @@ impl<'a> From<InodeWithAcl<'a>> for WithAcl<'a> {
 }
 
 impl Namespace {
-    pub(crate) fn inode_with_acl(&self, id: InodeId) -> Result<InodeWithAcl<'_>, Refusal> {
+    pub(crate) fn inode_with_acl(&self, id: InodeId) -> Result<InodeWithAcl<'_>> {
         let inode = self.inodes.get(&id).ok_or(Refusal::Stale)?;
         Ok(InodeWithAcl { inode, acl: self.stored_acl(id, inode, AclKind::Access) })
     }

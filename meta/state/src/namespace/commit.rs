@@ -5,9 +5,10 @@ use super::plan::{EntryChange, NewInode, TreeChange};
 use crate::apply::ApplyContext;
 use crate::deltas::{Delta, DeltaEdit};
 use crate::trash::RemovedEntry;
-use crate::{Amount, Edit, EntryRecord, Fact, Inode, IntentId, Keyed, State, SymlinkTarget, hierarchy};
+use crate::{
+    Amount, Edit, EntryRecord, Fact, Inode, IntentId, Keyed, Result, State, SymlinkTarget, hierarchy,
+};
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::Refusal;
 use mooseng_core::namespace::rules::links::{NameChange, links_gained};
 use mooseng_core::plant;
 use mooseng_core::time::WallTime;
@@ -33,7 +34,7 @@ impl State {
         change: TreeChange<'_>,
         held: &[(IntentId, &Fact)],
         ctx: &ApplyContext<'_>,
-    ) -> Result<BTreeMap<IntentId, Vec<Edit>>, Refusal> {
+    ) -> Result<BTreeMap<IntentId, Vec<Edit>>> {
         let time = ctx.time;
         let holder = |inode| held.iter().find(|(_, fact)| fact.item.inode == inode && fact.item.may_change());
         let names = change.names();
@@ -106,7 +107,7 @@ impl State {
         names: &[NameChange],
         held: &[(IntentId, &Fact)],
         time: WallTime,
-    ) -> Result<Option<Remains>, Refusal> {
+    ) -> Result<Option<Remains>> {
         let holder = |inode| held.iter().find(|(_, fact)| fact.item.inode == inode && fact.item.may_change());
         let known_weight = |inode| match &change.created {
             Some(created) if created.id == inode => Some(Amount::of_new(inode, &created.inode)),

@@ -1,8 +1,8 @@
 //! Inode flags: setting them, and the changes of file data that they forbid. `permission` applies them to names and
 //! attributes.
 
-use crate::State;
 use crate::apply::{ApplyContext, update};
+use crate::{Result, State};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::permission;
 use mooseng_core::namespace::{FileKind, InodeFlags, Op, Outcome, Refusal, Shape};
@@ -29,7 +29,7 @@ pub(crate) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, fla
 /// Refuses an operation on a file's data if its flags forbid it. Compaction changes no contents, so it continues.
 ///
 /// As on Linux, `open` decides who may write to an append-only file: an earlier handle can still overwrite it.
-pub(crate) fn check_data_change(state: &State, op: &Op) -> Result<(), Refusal> {
+pub(crate) fn check_data_change(state: &State, op: &Op) -> Result<()> {
     let Shape { inodes, forbidding_flags, .. } = op.shape();
     if forbidding_flags == InodeFlags::NONE {
         return Ok(());

@@ -1,6 +1,6 @@
 //! Reads inodes and entries.
 
-use crate::{Counter, EntryKey, EntryRecord, Inode, InodeWithAcl, Namespace, Xattr, XattrKey};
+use crate::{Counter, EntryKey, EntryRecord, Inode, InodeWithAcl, Namespace, Result, Xattr, XattrKey};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, FileKind, Refusal};
 use mooseng_core::owner::{Owner, OwnerUse};
@@ -29,12 +29,12 @@ impl Namespace {
 
     /// The inode that a directory entry refers to. It must exist, but this does not panic: crashing every
     /// replica at every start would make all other files unavailable, too.
-    pub(crate) fn linked_inode(&self, inode: InodeId) -> Result<&Inode, Refusal> {
+    pub(crate) fn linked_inode(&self, inode: InodeId) -> Result<&Inode> {
         self.inodes.get(&inode).ok_or(Refusal::Stale)
     }
 
     /// Looks up a directory by its inode id.
-    pub(crate) fn directory(&self, inode: InodeId) -> Result<InodeWithAcl<'_>, Refusal> {
+    pub(crate) fn directory(&self, inode: InodeId) -> Result<InodeWithAcl<'_>> {
         let record = self.inode_with_acl(inode)?;
         if record.kind == FileKind::Directory { Ok(record) } else { Err(Refusal::NotDirectory) }
     }

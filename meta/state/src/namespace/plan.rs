@@ -3,14 +3,14 @@
 use super::create::create;
 use super::{link, rename, unlink};
 use crate::apply::ApplyContext;
-use crate::{EntryKey, Inode, Keyed, State};
+use crate::{EntryKey, Inode, Keyed, Result, State};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
     Acl, Answer, ExpectedEntry, FileKind, Name, Op, Outcome, Refusal, Shape, Target,
 };
 use mooseng_core::plant;
 
-pub(crate) type Planned<'a> = Result<(Answer, TreeChange<'a>), Refusal>;
+pub(crate) type Planned<'a> = Result<(Answer, TreeChange<'a>)>;
 
 /// What a rule decides. Link counts, times, parents, orphans and totals follow from it.
 #[derive(Default)]
@@ -67,7 +67,7 @@ pub(super) fn check_class(
     ctx: &ApplyContext<'_>,
     inode: &Inode,
     directory: &Inode,
-) -> Result<(), Refusal> {
+) -> Result<()> {
     let is_met = !matches!(inode.kind, FileKind::Regular | FileKind::Directory)
         || inode.class().meets(directory.class());
     let is_operator = || ctx.caller.is_root_itself() && state.export_of(ctx.session).is_none();
@@ -78,7 +78,7 @@ pub(super) fn check_class(
     }
 }
 
-fn check_expected(state: &State, op: &Op) -> Result<(), Refusal> {
+fn check_expected(state: &State, op: &Op) -> Result<()> {
     let Shape { expected: Some(expected), names: [source, target], .. } = op.shape() else { return Ok(()) };
     let found = match target.or(source).and_then(|(parent, name)| state.find(parent, name).ok()) {
         Some((_, inode)) => ExpectedEntry::from(&state.namespace.linked_inode(inode)?.attr(inode)),

@@ -3,7 +3,7 @@
 use super::plan::{EntryChange, NewInode, Planned, TreeChange, check_class};
 use crate::apply::ApplyContext;
 use crate::volumes::is_root;
-use crate::{EntryKey, EntryLookup, Inode, InodeWithAcl, State};
+use crate::{EntryKey, EntryLookup, Inode, InodeWithAcl, Result, State};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::rules::{effects, permission};
 use mooseng_core::namespace::{Access, Answer, FileKind, Name, Refusal, RenameMode};
@@ -111,7 +111,7 @@ fn whiteout(
     ctx: &ApplyContext<'_>,
     source_parent: InodeId,
     target_parent: InodeId,
-) -> Result<NewInode<'static>, Refusal> {
+) -> Result<NewInode<'static>> {
     let id = state.next_id(ctx.region, IdKind::File, target_parent.slot()).ok_or(Refusal::NoSpace)?;
     let directory = state.namespace.directory(source_parent)?;
     let mut inode = Inode::file(0, ctx.caller.uid, ctx.caller.gid, ctx.time);
@@ -128,7 +128,7 @@ fn check_ancestry(
     target_parent: InodeId,
     target: Option<&ResolvedEntry>,
     mode: RenameMode,
-) -> Result<(), Refusal> {
+) -> Result<()> {
     // Siblings cannot be ancestors of each other.
     if source.parent == target_parent {
         return Ok(());
@@ -156,7 +156,7 @@ fn check_permission(
     directory: InodeWithAcl<'_>,
     target: Option<&ResolvedEntry>,
     mode: RenameMode,
-) -> Result<(), Refusal> {
+) -> Result<()> {
     let caller = ctx.caller;
     match target {
         Some(target) => permission::may_remove(caller, directory, &target.inode)?,
@@ -177,7 +177,7 @@ fn check_permission(
 }
 
 /// Checks that `to` is below its link limit if it gains a subdirectory from `from`.
-fn check_limit(state: &State, from: InodeId, to: InodeId) -> Result<(), Refusal> {
+fn check_limit(state: &State, from: InodeId, to: InodeId) -> Result<()> {
     if from != to && u32::from(state.namespace.directory(to)?.links) >= state.config.links_max {
         probe!("link limit of a directory");
         return Err(Refusal::TooManyLinks);
@@ -185,7 +185,7 @@ fn check_limit(state: &State, from: InodeId, to: InodeId) -> Result<(), Refusal>
     Ok(())
 }
 
-fn check_links(state: &State, source: &ResolvedEntry, target: &ResolvedEntry) -> Result<(), Refusal> {
+fn check_links(state: &State, source: &ResolvedEntry, target: &ResolvedEntry) -> Result<()> {
     match (source.inode.is_directory(), target.inode.is_directory()) {
         (true, false) => check_limit(state, source.parent, target.parent),
         (false, true) => check_limit(state, target.parent, source.parent),
@@ -193,7 +193,7 @@ fn check_links(state: &State, source: &ResolvedEntry, target: &ResolvedEntry) ->
     }
 }
 
-fn check_replaced(state: &State, source: &ResolvedEntry, target: &ResolvedEntry) -> Result<(), Refusal> {
+fn check_replaced(state: &State, source: &ResolvedEntry, target: &ResolvedEntry) -> Result<()> {
     match (source.inode.is_directory(), target.inode.is_directory()) {
         (true, false) => Err(Refusal::NotDirectory),
         (false, true) => Err(Refusal::IsDirectory),

@@ -1,8 +1,8 @@
 //! Symlink targets. Symlinks are rare, so a separate table keeps inodes small.
 
-use crate::fields;
+use crate::{Result, fields};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Refusal, Target};
+use mooseng_core::namespace::Target;
 use mooseng_meta_store::keyed_records;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -21,7 +21,7 @@ impl SymlinkTarget {
     }
 
     /// The target was validated on creation and on restore from an image.
-    pub(crate) fn target(&self) -> Result<Target, Refusal> {
+    pub(crate) fn target(&self) -> Result<Target> {
         Target::new(self.0.to_vec())
     }
 }

@@ -2,7 +2,7 @@
 
 use super::plan::{EntryChange, Planned};
 use crate::apply::ApplyContext;
-use crate::{EntryKey, Inode, State, data, volumes};
+use crate::{EntryKey, Inode, Result, State, data, volumes};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::permission;
 use mooseng_core::namespace::{Answer, Name, Refusal};
@@ -47,7 +47,7 @@ fn find_removable<'s>(
     ctx: &ApplyContext<'_>,
     parent: InodeId,
     name: &Name,
-) -> Result<(EntryKey, InodeId, &'s Inode), Refusal> {
+) -> Result<(EntryKey, InodeId, &'s Inode)> {
     let directory = state.namespace.directory(parent)?;
     permission::may_search(ctx.caller, directory)?;
     let (key, inode) = state.find(parent, name)?;

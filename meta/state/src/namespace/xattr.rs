@@ -1,9 +1,9 @@
 //! Extended attributes: one record for each, in the order of inodes and names.
 
-use crate::{Namespace, State, fields};
+use crate::{Namespace, Result, State, fields};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::effects::{XATTR_FREE_BYTES, charged_kib, check_xattr};
-use mooseng_core::namespace::{Acl, Op, Refusal, XATTR_VALUE_BYTES_MAX, XattrMode, XattrName};
+use mooseng_core::namespace::{Acl, Op, XATTR_VALUE_BYTES_MAX, XattrMode, XattrName};
 use mooseng_core::plant;
 use mooseng_core::time::WallTime;
 use mooseng_meta_store::{keyed_records, slot_keys};
@@ -92,12 +92,7 @@ impl Namespace {
 
 impl State {
     /// Checks that the quotas admit this many more bytes of attributes or ACLs.
-    pub(super) fn check_xattr_growth(
-        &mut self,
-        inode: InodeId,
-        growth: u64,
-        time: WallTime,
-    ) -> Result<(), Refusal> {
+    pub(super) fn check_xattr_growth(&mut self, inode: InodeId, growth: u64, time: WallTime) -> Result<()> {
         if plant!("xattrs-evade-quota", growth > 0, false) {
             self.check_owners_of_growth(inode, growth, time)?;
             self.check_growth(inode, growth, time)?;

@@ -1,7 +1,7 @@
 //! Compares changes with the caps. Call these checks before those of directory quotas, which spend allowances.
 
 use crate::namespace::inode_table::Charge;
-use crate::{Inode, Namespace, OwnerQuotas, Payer, State};
+use crate::{Inode, Namespace, OwnerQuotas, Payer, Result, State};
 use mooseng_core::export::Squash;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{AttrChange, FileExtent, Refusal};
@@ -19,7 +19,7 @@ impl OwnerQuotas {
         before: Option<Charge>,
         after: Charge,
         time: WallTime,
-    ) -> Result<(), Refusal> {
+    ) -> Result<()> {
         for owner in after.owners {
             let Some(cap) = self.cap(owner) else { continue };
             let counted = before.filter(|before| before.owners.contains(&owner)).map(Charge::used);
@@ -40,12 +40,7 @@ impl OwnerQuotas {
 }
 
 impl State {
-    pub(crate) fn check_owners_of_new(
-        &self,
-        id: InodeId,
-        inode: &Inode,
-        time: WallTime,
-    ) -> Result<(), Refusal> {
+    pub(crate) fn check_owners_of_new(&self, id: InodeId, inode: &Inode, time: WallTime) -> Result<()> {
         match Charge::of(id, inode) {
             Some(charge) if self.enforces_caps() && plant!("new-inode-ignores-owner-quota", true, false) => {
                 self.owner_quotas.check_charge(&self.namespace, None, charge, time)
@@ -59,7 +54,7 @@ impl State {
         inode: InodeId,
         change: &AttrChange,
         time: WallTime,
-    ) -> Result<(), Refusal> {
+    ) -> Result<()> {
         let Some(before) = self.enforced_charge(inode) else { return Ok(()) };
         let [user, group] = before.owners;
         let owners = [change.uid.map_or(user, Owner::User), change.gid.map_or(group, Owner::Group)];
@@ -68,12 +63,7 @@ impl State {
         self.owner_quotas.check_charge(&self.namespace, Some(before), Charge { owners, bytes }, time)
     }
 
-    pub(crate) fn check_owners_of_growth(
-        &self,
-        inode: InodeId,
-        growth: u64,
-        time: WallTime,
-    ) -> Result<(), Refusal> {
+    pub(crate) fn check_owners_of_growth(&self, inode: InodeId, growth: u64, time: WallTime) -> Result<()> {
         let Some(before) = self.enforced_charge(inode) else { return Ok(()) };
         let after = Charge { bytes: before.bytes + growth, ..before };
         self.owner_quotas.check_charge(&self.namespace, Some(before), after, time)
@@ -88,7 +78,7 @@ impl State {
         extents: &[FileExtent],
         end: u64,
         time: WallTime,
-    ) -> Result<(), Refusal> {
+    ) -> Result<()> {
         let Some(before) = self.enforced_charge(file) else { return Ok(()) };
         let bytes = before.bytes.max(end.saturating_add(self.namespace.xattr_bytes(file)));
         self.owner_quotas.check_charge(&self.namespace, Some(before), Charge { bytes, ..before }, time)?;

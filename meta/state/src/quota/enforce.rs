@@ -8,7 +8,7 @@ use super::credit::counts_credits;
 use super::names::of_rename;
 use super::usage::Gain;
 use crate::command::Plan;
-use crate::{Amount, Claim, Inode, Item, Payer, Shortage, State, hierarchy};
+use crate::{Amount, Claim, Inode, Item, Payer, Result, Shortage, State, hierarchy};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::rules::links::NameChange;
 use mooseng_core::namespace::{Op, Refusal};
@@ -25,7 +25,7 @@ pub(super) struct Crossing {
 
 impl State {
     /// Checks the growth of a file to `size`, under all its names or as an orphan.
-    pub(crate) fn check_size(&mut self, file: InodeId, size: u64, time: WallTime) -> Result<(), Refusal> {
+    pub(crate) fn check_size(&mut self, file: InodeId, size: u64, time: WallTime) -> Result<()> {
         if !self.quotas.has_any() && self.quotas.orphan_limits.is_empty() {
             return Ok(());
         }
@@ -39,12 +39,7 @@ impl State {
     }
 
     /// Checks that an inode may count `growth` more bytes.
-    pub(crate) fn check_growth(
-        &mut self,
-        inode: InodeId,
-        growth: u64,
-        time: WallTime,
-    ) -> Result<(), Refusal> {
+    pub(crate) fn check_growth(&mut self, inode: InodeId, growth: u64, time: WallTime) -> Result<()> {
         if !self.quotas.has_any() {
             return Ok(());
         }
@@ -66,7 +61,7 @@ impl State {
         orphan: Option<(InodeId, Amount)>,
         known_weight: impl Fn(InodeId) -> Option<Amount>,
         time: WallTime,
-    ) -> Result<(), Refusal> {
+    ) -> Result<()> {
         if !self.quotas.has_any() || !changes.iter().any(|change| change.is_added) {
             return Ok(());
         }
@@ -142,7 +137,7 @@ impl State {
         gains: &[Gain],
         crossing: Option<Crossing>,
         time: WallTime,
-    ) -> Result<(), Refusal> {
+    ) -> Result<()> {
         if self.current.payer == Payer::Credit && counts_credits() {
             return Ok(());
         }
@@ -180,12 +175,7 @@ impl State {
     }
 
     /// Compares each quota with its net gain, to which several places may contribute.
-    fn check_use(
-        &mut self,
-        places: &[(InodeId, Amount)],
-        net: Resources,
-        time: WallTime,
-    ) -> Result<(), Refusal> {
+    fn check_use(&mut self, places: &[(InodeId, Amount)], net: Resources, time: WallTime) -> Result<()> {
         let mut unknown = Vec::new();
         let mut quotas = Vec::new();
         let mut sums: BTreeMap<InodeId, Resources> = BTreeMap::new();
@@ -220,7 +210,7 @@ impl State {
     }
 
     /// Ends a change that must be proposed again. [`State::shortage`] tells that from a refusal.
-    pub(super) fn wait_for(&mut self, shortage: Shortage) -> Result<(), Refusal> {
+    pub(super) fn wait_for(&mut self, shortage: Shortage) -> Result<()> {
         probe!("a change waits for an allowance");
         self.current.shortage = Some(shortage);
         Err(Refusal::QuotaExceeded)

@@ -2,7 +2,7 @@
 //! that were free at its last name limit its size, and the leader counts it while it is open.
 
 use super::amount::Resources;
-use crate::{Claim, Hierarchy, Quotas, Scalars, Shortage, State, fields, hierarchy};
+use crate::{Claim, Hierarchy, Quotas, Result, Scalars, Shortage, State, fields, hierarchy};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AttrChange, FileExtent, Op, Refusal};
 use mooseng_meta_store::keyed_records;
@@ -112,7 +112,7 @@ impl State {
         Some((file, end.saturating_sub(size)))
     }
 
-    pub(super) fn check_orphan_size(&mut self, file: InodeId, size: u64) -> Result<(), Refusal> {
+    pub(super) fn check_orphan_size(&mut self, file: InodeId, size: u64) -> Result<()> {
         let Some(&OrphanLimit { mut bytes, border, quota }) = self.quotas.orphan_limits.get(&file) else {
             return Ok(());
         };

@@ -3,9 +3,8 @@
 //! That directory may be removed first. It then keeps its total and its parent, so differences still reach the quotas
 //! above. Each total is an upper bound (see `allowance`). So once it is zero, no orphan is left there in any group.
 
-use crate::{Amount, Inode, Quotas, State, fields, hierarchy};
+use crate::{Amount, Inode, Quotas, Result, State, fields, hierarchy};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::Refusal;
 use mooseng_core::probe;
 use mooseng_core::time::WallTime;
 use mooseng_meta_store::keyed_records;
@@ -38,7 +37,7 @@ impl State {
         file: &mut Inode,
         directory: InodeId,
         time: WallTime,
-    ) -> Result<(), Refusal> {
+    ) -> Result<()> {
         if self.quotas.counts_orphans(directory) {
             let weight = Amount::orphan(file.charged_bytes());
             let gains = [(self.quotas.nearest_place(hierarchy!(self), directory), weight)];

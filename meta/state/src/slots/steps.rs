@@ -1,7 +1,7 @@
 //! Applies the log entries of a slot move. Each may arrive late or twice.
 
 use crate::command::{Reply, SlotCommand};
-use crate::{Arrival, Balancing, Departure, Field, MoveId, MoveOutcome, Reader, State, hierarchy};
+use crate::{Arrival, Balancing, Departure, Field, MoveId, MoveOutcome, Reader, Result, State, hierarchy};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, SessionId, Slot};
 use mooseng_core::namespace::Refusal;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// No edit is this long, so a longer rest of a piece is malformed.
 const EDIT_BYTES_MAX: usize = 128 << 10;
 
-pub(crate) fn apply(state: &mut State, command: &SlotCommand) -> Result<Reply, Refusal> {
+pub(crate) fn apply(state: &mut State, command: &SlotCommand) -> Result<Reply> {
     let group = state.layout.group();
     match command {
         SlotCommand::Begin { target, slots } => begin(state, *target, slots)?,
@@ -42,7 +42,7 @@ pub(crate) fn apply(state: &mut State, command: &SlotCommand) -> Result<Reply, R
     Ok(Reply::Done)
 }
 
-fn begin(state: &mut State, target: GroupId, slots: &[Slot]) -> Result<(), Refusal> {
+fn begin(state: &mut State, target: GroupId, slots: &[Slot]) -> Result<()> {
     let id = MoveId { source: state.layout.group(), index: state.applied() };
     let may_move = |slot: &Slot| {
         state.layout.owns_slot(*slot) && state.layout.ownership(*slot).epoch < Ownership::EPOCH_MAX
@@ -67,7 +67,7 @@ fn begin(state: &mut State, target: GroupId, slots: &[Slot]) -> Result<(), Refus
 }
 
 /// Returns the hash of the staged records. A group stages one move at a time.
-fn stage(state: &mut State, id: MoveId, number: u64, edits: &[u8]) -> Result<u128, Refusal> {
+fn stage(state: &mut State, id: MoveId, number: u64, edits: &[u8]) -> Result<u128> {
     let mut arrival = state.moves.arrivals.get(&id.source).cloned().unwrap_or_default();
     match state.moves.arriving() {
         Some(open) if open == id => {}
@@ -95,7 +95,7 @@ fn stage(state: &mut State, id: MoveId, number: u64, edits: &[u8]) -> Result<u12
     Ok(hash)
 }
 
-fn freeze(state: &mut State, id: MoveId) -> Result<(), Refusal> {
+fn freeze(state: &mut State, id: MoveId) -> Result<()> {
     let departure = state.pending_departure(id).ok_or(Refusal::Conflict)?;
     if state.has_intents_in(&departure.slots()) || state.delegations.has_any() {
         return Err(Refusal::Conflict);
@@ -115,12 +115,7 @@ fn abort(state: &mut State, id: MoveId) {
     }
 }
 
-fn release(
-    state: &mut State,
-    id: MoveId,
-    hash: u128,
-    sessions: Option<Vec<SessionId>>,
-) -> Result<Reply, Refusal> {
+fn release(state: &mut State, id: MoveId, hash: u128, sessions: Option<Vec<SessionId>>) -> Result<Reply> {
     let mut departure = state.pending_departure(id).ok_or(Refusal::Conflict)?.clone();
     let slots = departure.slots();
     let is_unchanged = state.hash_of(&slots) == hash && departure.level == state.level();
@@ -142,7 +137,7 @@ fn release(
     Ok(Reply::SlotsMoved(Box::new(departure)))
 }
 
-fn finish(state: &mut State, departure: &Departure) -> Result<Reply, Refusal> {
+fn finish(state: &mut State, departure: &Departure) -> Result<Reply> {
     let id = departure.id;
     let arrival = state.moves.arrivals.get(&id.source).cloned().unwrap_or_default();
     let is_staged = arrival.is_open && arrival.index == id.index;

@@ -3,7 +3,7 @@
 use super::catalog::{Obstacle, SnapshotNumbers, SnapshotRecord};
 use super::schedules::ScheduleRecord;
 use crate::command::{CommandKind, GroupCommand};
-use crate::{Snapshots, State, fields};
+use crate::{Result, Snapshots, State, fields};
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::Refusal;
@@ -49,7 +49,7 @@ impl From<SnapshotCommand> for CommandKind {
 }
 
 impl Snapshots {
-    fn commit(&mut self, number: SnapshotNumber, record: &SnapshotRecord) -> Result<(), Refusal> {
+    fn commit(&mut self, number: SnapshotNumber, record: &SnapshotRecord) -> Result<()> {
         let numbers = self.catalog_numbers();
         if number <= numbers.decided || number > numbers.last || self.records.get(&number).is_some() {
             return Err(Refusal::Conflict);
@@ -69,7 +69,7 @@ impl Snapshots {
 }
 
 impl State {
-    pub(crate) fn apply_snapshots(&mut self, command: &SnapshotCommand) -> Result<(), Refusal> {
+    pub(crate) fn apply_snapshots(&mut self, command: &SnapshotCommand) -> Result<()> {
         let numbers = self.snapshots.catalog_numbers();
         match *command {
             SnapshotCommand::Barrier(number) => return self.apply_barrier(number),
@@ -91,7 +91,7 @@ impl State {
     }
 
     /// Refuses a second entry for a number, because the snapshot has the state of the first.
-    fn apply_barrier(&mut self, number: SnapshotNumber) -> Result<(), Refusal> {
+    fn apply_barrier(&mut self, number: SnapshotNumber) -> Result<()> {
         let has_intent =
             plant!("barrier-ignores-intents", !self.transactions.intents_table().is_empty(), false);
         if has_intent || number <= self.undo.snapshot_numbers(None).current {

@@ -1,7 +1,7 @@
 //! The schedules in the catalog. Only the entry that commits a scheduled snapshot prunes the older ones.
 
 use super::{SnapshotRecord, SnapshotRequest};
-use crate::{Snapshots, fields};
+use crate::{Result, Snapshots, fields};
 use bytes::Bytes;
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{InodeId, VolumeId};
@@ -73,11 +73,7 @@ impl Snapshots {
         snapshots.chain(self.schedules().map(|(root, _)| root)).any(|root| root.volume() == Some(volume))
     }
 
-    pub(super) fn set_schedule(
-        &mut self,
-        root: InodeId,
-        record: Option<&ScheduleRecord>,
-    ) -> Result<(), Refusal> {
+    pub(super) fn set_schedule(&mut self, root: InodeId, record: Option<&ScheduleRecord>) -> Result<()> {
         let Some(record) = record else {
             self.schedules.remove(&root);
             return Ok(());
@@ -139,7 +135,7 @@ mod tests {
         Box::new(SnapshotRecord { request, time, ancestors: Default::default() })
     }
 
-    fn commit(state: &mut State, record: Box<SnapshotRecord>) -> Result<(), Refusal> {
+    fn commit(state: &mut State, record: Box<SnapshotRecord>) -> Result<()> {
         let after = state.snapshots.last();
         let number = SnapshotNumber(after.0 + 1);
         state.apply_snapshots(&SnapshotCommand::Begin { after, last: number })?;

@@ -4,7 +4,7 @@
 #![deny(clippy::wildcard_enum_match_arm)]
 
 use crate::command::Plan;
-use crate::{Aspect, Fact, IntentId, Item, State};
+use crate::{Aspect, Fact, IntentId, Item, Result, State};
 use mooseng_core::history::View;
 use mooseng_core::id::{IdKind, InodeId, Slot};
 use mooseng_core::namespace::{ContentChange, Name, Op, Refusal, Shape, Subject};
@@ -190,7 +190,7 @@ impl<'a> Footprint<'a> {
 
 impl Paths {
     /// Is `above`, a child of one parent, the other parent `below` or one of its ancestors?
-    pub(crate) fn is_ancestor(&self, above: InodeId, below: InodeId) -> Result<bool, Refusal> {
+    pub(crate) fn is_ancestor(&self, above: InodeId, below: InodeId) -> Result<bool> {
         let [source, target] = &self.0;
         if source.last() != target.last() {
             return Err(Refusal::NameTooLong);

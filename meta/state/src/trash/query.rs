@@ -3,7 +3,7 @@
 use super::RemovedName;
 use super::records::bucket;
 use crate::query::{ENTRIES_MAX, query_tables};
-use crate::{EntryKey, Field, State, Trash};
+use crate::{EntryKey, Field, Result, State, Trash};
 use mooseng_core::history::{
     REMOVED_XATTR_PREFIX, TRASH_GAPS_XATTR, TrashGaps, name_at, name_stem, older_name,
 };
@@ -94,7 +94,7 @@ struct Listing<'a> {
 }
 
 impl Listing<'_> {
-    fn require(&self, access: Access) -> Result<(), Refusal> {
+    fn require(&self, access: Access) -> Result<()> {
         if self.directory.kind() != IdKind::Directory {
             return Err(Refusal::NotDirectory);
         }
@@ -178,7 +178,7 @@ impl Listing<'_> {
         Ok(Answer::Entries { entries, end })
     }
 
-    fn entry(&self, cookie: u64, removed: &RemovedName) -> Result<DirEntry, Refusal> {
+    fn entry(&self, cookie: u64, removed: &RemovedName) -> Result<DirEntry> {
         let RemovedName { entry, time, .. } = removed;
         let is_newest = self.newest(entry.name()).is_some_and(|newest| newest.time == *time);
         // Otherwise it would look like an older file of another name.

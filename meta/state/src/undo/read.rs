@@ -8,7 +8,7 @@ use crate::namespace::entry::bucket;
 use crate::query::{ENTRIES_MAX, map_of, query_tables};
 use crate::quota::names::FurtherNames;
 use crate::volumes::is_root;
-use crate::{EntryKey, EntryRecord, Inode, State, SymlinkTarget, Undo, Xattr, XattrKey};
+use crate::{EntryKey, EntryRecord, Inode, Result, State, SymlinkTarget, Undo, Xattr, XattrKey};
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::permission;
@@ -74,17 +74,17 @@ impl Undo {
 }
 
 impl State {
-    pub fn attr_at(&self, number: SnapshotNumber, inode: InodeId) -> Result<Attr, Refusal> {
+    pub fn attr_at(&self, number: SnapshotNumber, inode: InodeId) -> Result<Attr> {
         Ok(Past::new(self, number, inode)?.inode.attr(inode))
     }
 
     /// A state with only this inode and its ACLs.
-    pub fn state_at(&self, number: SnapshotNumber, inode: InodeId) -> Result<State, Refusal> {
+    pub fn state_at(&self, number: SnapshotNumber, inode: InodeId) -> Result<State> {
         Ok(Past::new(self, number, inode)?.alone())
     }
 
     /// The directories that had a name of the inode. The root of a volume has none in its scope.
-    pub fn parents_at(&self, number: SnapshotNumber, inode: InodeId) -> Result<Vec<InodeId>, Refusal> {
+    pub fn parents_at(&self, number: SnapshotNumber, inode: InodeId) -> Result<Vec<InodeId>> {
         let past = Past::new(self, number, inode)?;
         if past.inode.is_directory() {
             let parent = past.inode.parent();
@@ -103,7 +103,7 @@ impl State {
         inode: InodeId,
         offset: u64,
         length: u64,
-    ) -> Result<Vec<FileExtent>, Refusal> {
+    ) -> Result<Vec<FileExtent>> {
         let past = Past::new(self, number, inode)?;
         let (extents, _) = past.extents(offset, length, MAPPED_PIECES_MAX);
         Ok(extents.take(MAPPED_PIECES_MAX).collect())
@@ -116,7 +116,7 @@ impl State {
         inode: InodeId,
         offset: u64,
         length: u64,
-    ) -> Result<SourceRange, Refusal> {
+    ) -> Result<SourceRange> {
         let past = Past::new(self, number, inode)?;
         let (extents, end) = past.extents(offset, length, MAPPED_PIECES_MAX);
         if end < offset.saturating_add(length) {
@@ -127,7 +127,7 @@ impl State {
 }
 
 impl<'a> Past<'a> {
-    fn new(state: &'a State, number: SnapshotNumber, id: InodeId) -> Result<Self, Refusal> {
+    fn new(state: &'a State, number: SnapshotNumber, id: InodeId) -> Result<Self> {
         let numbers = state.undo.numbers_of(id);
         if number <= numbers.ended || number > numbers.current {
             return Err(Refusal::Stale);

@@ -3,12 +3,12 @@
 //! Compaction puts old and new ranges of a file into one slice, and a capability covers all of it. Nothing records that.
 //! So each stored slice counts of which the snapshot has only a part, unless the file is unchanged.
 
-use crate::State;
 use crate::data::mixed::covers;
+use crate::{Result, State};
 use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{FileExtent, Refusal};
+use mooseng_core::namespace::FileExtent;
 use std::collections::BTreeSet;
 
 /// The result for the range from an offset to `end`.
@@ -24,7 +24,7 @@ impl State {
         number: SnapshotNumber,
         inode: InodeId,
         offset: u64,
-    ) -> Result<SharedExtents, Refusal> {
+    ) -> Result<SharedExtents> {
         let version = self.attr_at(number, inode)?.version;
         // A volume can create an inode again, with any version.
         if inode.volume().is_none() && self.attr(inode).is_some_and(|live| live.version == version) {
