@@ -289,7 +289,7 @@ impl StateMachine for FileStateMachine {
                 self.send_recalls();
                 // A read may have asked for remote data, and a poll may have ended a flush.
                 return self.group.is_ready_leader()
-                    && (self.volumes.needs_review() || self.delegations.needs_review);
+                    && (!self.volumes.changed.is_empty() || self.delegations.needs_review);
             }
         }
         self.flush_proposals();

@@ -57,7 +57,7 @@ pub(crate) struct LedVolumes {
     /// The table has been filled in this term.
     is_loaded: bool,
     /// The volumes whose waiting calls need a review.
-    changed: BTreeSet<VolumeId>,
+    pub(crate) changed: BTreeSet<VolumeId>,
     /// The volumes that pause after a `Continue`, by the end of the pause.
     paused: BTreeSet<(Instant, VolumeId)>,
     /// The volumes in which a session has lost locks. Each poll searches them.
@@ -123,10 +123,6 @@ impl LedVolumes {
 
     pub(crate) fn alarm(&self) -> Option<Instant> {
         self.paused.first().map(|(end, _)| *end)
-    }
-
-    pub(crate) fn needs_review(&self) -> bool {
-        !self.changed.is_empty()
     }
 
     /// Watchers do not count: the server ends their waits.
