@@ -95,11 +95,8 @@ impl Metadata {
             (1..=TAG_KEY_CHARACTERS_MAX).contains(&key.chars().count())
                 && value.chars().count() <= TAG_VALUE_CHARACTERS_MAX
         };
-        if self.tags.len() <= TAGS_MAX && self.tags.iter().all(is_valid) {
-            Ok(())
-        } else {
-            Err(Error::InvalidTag)
-        }
+        let are_valid = self.tags.len() <= TAGS_MAX && self.tags.iter().all(is_valid);
+        if are_valid { Ok(()) } else { Err(Error::InvalidTag) }
     }
 
     fn encode_after(&self, mut encoder: Encoder) -> Result<Vec<u8>> {

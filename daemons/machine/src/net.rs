@@ -41,12 +41,8 @@ pub struct TcpNet<S> {
 
 impl<S: Streams> TcpNet<S> {
     pub fn new(streams: S) -> Self {
-        Self {
-            streams,
-            buffers: Buffers::default(),
-            keyring: Keyring::default(),
-            encrypts_on_loopback: false.into(),
-        }
+        let keyring = Keyring::default();
+        Self { streams, buffers: Buffers::default(), keyring, encrypts_on_loopback: false.into() }
     }
 
     /// The credential, for other protocols that run over TLS.

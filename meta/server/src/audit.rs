@@ -145,11 +145,7 @@ async fn write_counter(env: &Env, next: u64) -> Result<(), DiskError> {
 
 /// The start of each note about a call.
 fn note_of(call: &Call, kind: NoteKind, action: &str) -> AuditNote {
-    AuditNote {
-        kind: kind.into(),
-        principal: call.who.as_ref().map(|who| who.principal.to_string()).unwrap_or_default(),
-        peer: call.peer.to_string(),
-        action: action.to_owned(),
-        ..AuditNote::default()
-    }
+    let principal = call.who.as_ref().map_or_default(|who| who.principal.to_string());
+    let peer = call.peer.to_string();
+    AuditNote { kind: kind.into(), principal, peer, action: action.to_owned(), ..AuditNote::default() }
 }

@@ -138,12 +138,8 @@ mod tests {
     use super::*;
 
     fn page(inodes: &[u64]) -> Vec<InodeDigest> {
-        let digest = |raw: &u64| InodeDigest {
-            inode: InodeId::from_raw(*raw).unwrap(),
-            hash: 0,
-            version: None,
-            size: 0,
-        };
+        let inode = |raw: &u64| InodeId::from_raw(*raw).unwrap();
+        let digest = |raw: &u64| InodeDigest { inode: inode(raw), hash: 0, version: None, size: 0 };
         inodes.iter().map(digest).collect()
     }
 

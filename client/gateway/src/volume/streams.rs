@@ -122,11 +122,8 @@ pub(crate) async fn answer(
     batch.changes.iter().for_each(|change| after.advance(change.id));
     batch.changes.retain(|change| change.id.member != puller.member);
     stream.advance(number, after);
-    let payloads = if is_cache(&work.status, region) {
-        BTreeMap::new()
-    } else {
-        small_payloads(volume, region, &batch).await
-    };
+    let is_cache = is_cache(&work.status, region);
+    let payloads = if is_cache { BTreeMap::new() } else { small_payloads(volume, region, &batch).await };
     Ok(PeerReply::Changes { batch, sender, payloads })
 }
 

@@ -91,13 +91,9 @@ impl Contents {
             file: FileKind::Backup.path(backup.number),
         });
         let gaps = listing.gaps.iter().map(|gap| Gap { time: utc(gap.time), reason: gap.reason.clone() });
-        Self {
-            points: points.collect(),
-            backups: backups.collect(),
-            gaps: gaps.collect(),
-            end: listing.end.map(utc),
-            defects: listing.defects.clone(),
-        }
+        let end = listing.end.map(utc);
+        let defects = listing.defects.clone();
+        Self { points: points.collect(), backups: backups.collect(), gaps: gaps.collect(), end, defects }
     }
 }
 

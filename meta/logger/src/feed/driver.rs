@@ -105,11 +105,10 @@ impl Driver {
         let (task, kind, remedy) = match stop {
             Stop::Gap(_) => return,
             // The next backup does not clear this one.
-            Stop::Replay(ReplayError::Diverged { .. }) => (
-                "replay",
-                Problem::DifferentHash,
-                "keep a copy of the archive, report this, and restart the metalogger",
-            ),
+            Stop::Replay(ReplayError::Diverged { .. }) => {
+                let remedy = "keep a copy of the archive, report this, and restart the metalogger";
+                ("replay", Problem::DifferentHash, remedy)
+            }
             Stop::Replay(ReplayError::Undecodable { error: DecodeError::Newer(_), .. }) => {
                 ("feed", Problem::UnknownLevel, "events wait until the metalogger is upgraded")
             }

@@ -41,11 +41,8 @@ struct Held {
 
 impl Quiet {
     pub(super) fn new(rest: Duration, filter: Filter, position: String) -> Self {
-        let rest = if filter.operations.is_empty() || filter.operations.contains(&EventOp::Write) {
-            rest
-        } else {
-            Duration::ZERO
-        };
+        let shows_writes = filter.operations.is_empty() || filter.operations.contains(&EventOp::Write);
+        let rest = if shows_writes { rest } else { Duration::ZERO };
         Self { rest, filter, position, ..Self::default() }
     }
 

@@ -227,11 +227,8 @@ impl<'a> FileSearch<'a> {
         for (directory, removed) in state.trash.removed_names() {
             let inode = removed.entry.inode();
             if inode.kind() == IdKind::Directory || wanted.contains(&inode) || !state.layout.owns(inode) {
-                let view = if state.attr(directory).is_some() {
-                    format!("{VIEWS_NAME}/trash/")
-                } else {
-                    String::new()
-                };
+                let is_live = state.attr(directory).is_some();
+                let view = if is_live { format!("{VIEWS_NAME}/trash/") } else { String::new() };
                 let name = [view.as_bytes(), removed.entry.name()].concat();
                 self.names.entry(inode).or_insert((directory, name.into()));
             }

@@ -103,10 +103,9 @@ impl<'a> Leader<'a> {
     /// Answers from this state if the question is for this group.
     pub(crate) async fn ask<Q: Question>(&self, group: GroupId, question: Q) -> Result<Q::Answer> {
         if group == self.group {
-            question.answer(self.clone()).await
-        } else {
-            self.leaders.ask(group, question).await
+            return question.answer(self.clone()).await;
         }
+        self.leaders.ask(group, question).await
     }
 
     /// Guards the orders that the root group gives to the others.

@@ -455,14 +455,8 @@ mod tests {
 
     fn grant_root_with(state: &mut State, name: &str, rule: ExportRule) -> Requester {
         let principal = format!("mount/{name}.5f1c09ab").parse().unwrap();
-        let export = Export {
-            principal,
-            root: InodeId::ROOT,
-            path: "/".into(),
-            rule,
-            classes: Vec::new(),
-            broker: None,
-        };
+        let root = InodeId::ROOT;
+        let export = Export { principal, root, path: "/".into(), rule, classes: Vec::new(), broker: None };
         assert_eq!(export.name(), name);
         let mount = Requester::new(&export.principal, None).unwrap();
         assert_eq!(apply_next(state, CommandKind::Export(ExportCommand::Grant(export))), Reply::Done);

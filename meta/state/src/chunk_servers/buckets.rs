@@ -82,13 +82,9 @@ mod tests {
         let [first, second] = [1, 2].map(ServerId);
         for server in [first, second] {
             let kind = DiskKind::Flash;
-            let register = CommandKind::RegisterServer {
-                server,
-                process: server,
-                kind,
-                address: "a:1".into(),
-                rack: "".into(),
-            };
+            let address = "a:1".into();
+            let register =
+                CommandKind::RegisterServer { server, process: server, kind, address, rack: "".into() };
             apply_next(state, register);
         }
         let label = "cloud".parse().unwrap();

@@ -174,12 +174,8 @@ mod tests {
     #[test]
     fn a_definition_must_fit_its_pools_and_keep_its_key() {
         let disks = (1..).zip([("a", "fast"), ("a", "fast"), ("b", "")]).map(|(server, (host, labels))| {
-            ChunkServerStatus {
-                server,
-                address: format!("{host}:1"),
-                labels: labels.into(),
-                ..Default::default()
-            }
+            let address = format!("{host}:1");
+            ChunkServerStatus { server, address, labels: labels.into(), ..Default::default() }
         });
         let disks = Vec::from_iter(disks);
         let media =

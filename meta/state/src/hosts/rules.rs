@@ -327,8 +327,15 @@ pub fn add_host(
     while is_used(state, number) || is_used(state, number + FIRST_DISK_OFFSET) {
         number += 1;
     }
-    let removed = || state.hosts.all().find(|(_, host)| host.stage == Stage::Removed);
-    let number = plant!("host-number-reused", number, removed().map_or(number, |(removed, _)| removed.0));
+    let number = plant!(
+        "host-number-reused",
+        number,
+        state
+            .hosts
+            .all()
+            .find(|(_, host)| host.stage == Stage::Removed)
+            .map_or(number, |(removed, _)| removed.0)
+    );
     state.hosts.next_number.insert((), NextNumber { host: number + 1, ..next });
     let NewHost { name, rack, address, .. } = host.clone();
     let (disks, stage, successor) = (Vec::new(), Stage::Member, None);
@@ -341,11 +348,8 @@ pub fn add_host(
 
 pub fn add_disk(state: &mut State, host: ServerId, name: &str) -> Result<ServerId, HostRefusal> {
     if let Some((_, server)) = admitted(state, host)?.disks.iter().find(|(other, _)| **other == *name) {
-        return if state.disks.mode(*server).is_retired {
-            Err(HostRefusal::DiskRetired)
-        } else {
-            Ok(*server)
-        };
+        let is_retired = state.disks.mode(*server).is_retired;
+        return if is_retired { Err(HostRefusal::DiskRetired) } else { Ok(*server) };
     }
     let count = member(state, host)?.disks.len();
     if count >= DISKS_PER_HOST_MAX

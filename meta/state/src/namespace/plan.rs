@@ -71,11 +71,8 @@ pub(super) fn check_class(
     let is_met = !matches!(inode.kind, FileKind::Regular | FileKind::Directory)
         || inode.class().meets(directory.class());
     let is_operator = || ctx.caller.is_root_itself() && state.export_of(ctx.session).is_none();
-    if plant!("move-ignores-class", is_met, true) || is_operator() {
-        Ok(())
-    } else {
-        Err(Refusal::CrossesClasses)
-    }
+    let is_allowed = plant!("move-ignores-class", is_met, true) || is_operator();
+    if is_allowed { Ok(()) } else { Err(Refusal::CrossesClasses) }
 }
 
 fn check_expected(state: &State, op: &Op) -> Result<()> {

@@ -164,10 +164,7 @@ impl Sessions {
                 return Err("session (duplicate nonce)");
             }
         }
-        if self.caching().all(|session| self.contains(session)) {
-            Ok(())
-        } else {
-            Err("caching session (unknown id)")
-        }
+        let are_known = self.caching().all(|session| self.contains(session));
+        if are_known { Ok(()) } else { Err("caching session (unknown id)") }
     }
 }

@@ -67,11 +67,8 @@ fields!(struct Previous { class, retention, contents, size });
 
 /// Appends a name. A path that is too long for any program keeps only the name.
 pub(super) fn child_path(path: &[u8], name: &[u8]) -> Bytes {
-    if path.is_empty() || path.len() > TARGET_BYTES_MAX {
-        Bytes::copy_from_slice(name)
-    } else {
-        [path, name].join(&b'/').into()
-    }
+    let omits_path = path.is_empty() || path.len() > TARGET_BYTES_MAX;
+    if omits_path { Bytes::copy_from_slice(name) } else { [path, name].join(&b'/').into() }
 }
 
 /// Adds a suffix to a path that ends with `name`. A long name loses its end.

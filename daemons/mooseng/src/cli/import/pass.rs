@@ -208,11 +208,8 @@ impl Scan {
 
     fn remove(&mut self, target: &Path) -> io::Result<()> {
         self.removed += 1;
-        if fs::symlink_metadata(target)?.is_dir() {
-            fs::remove_dir_all(target)
-        } else {
-            fs::remove_file(target)
-        }
+        let is_directory = fs::symlink_metadata(target)?.is_dir();
+        if is_directory { fs::remove_dir_all(target) } else { fs::remove_file(target) }
     }
 }
 

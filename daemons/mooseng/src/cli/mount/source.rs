@@ -58,11 +58,8 @@ impl FromStr for MountSource {
 
 fn with_port(host: &str) -> String {
     // An IPv6 address has colons within its brackets.
-    if host.contains(':') && !host.ends_with(']') {
-        host.to_owned()
-    } else {
-        format!("{host}:{DEFAULT_PORT}")
-    }
+    let has_port = host.contains(':') && !host.ends_with(']');
+    if has_port { host.to_owned() } else { format!("{host}:{DEFAULT_PORT}") }
 }
 
 #[cfg(test)]
