@@ -40,7 +40,7 @@ pub fn place(
 ) -> GroupId {
     let (own, mut overfull) = (state.layout.group(), sizes.overfull());
     overfull.extend(sizes.avoided);
-    if !state.is_top_directory(parent) && !overfull.contains(&own) {
+    if !state.quotas.is_top_directory(&state.namespace, parent) && !overfull.contains(&own) {
         return own;
     }
     drawn.into_iter().find(|group| !overfull.contains(group)).unwrap_or(own)
@@ -69,7 +69,7 @@ impl Allocator {
             let next = state.next_id(self.region, IdKind::Directory, slot)?.counter();
             let first = self.chosen.get(&slot).map_or(next, |chosen| next.max(chosen + 1));
             let first = InodeId::new(self.region, IdKind::Directory, slot, first)?;
-            state.choose_directory_id(IdRange { first, count: TRIES_MAX }, home)
+            state.layout.choose_directory_id(IdRange { first, count: TRIES_MAX }, home)
         })?;
         self.last_slot = id.birth_slot().get();
         self.chosen.insert(id.birth_slot(), id.counter());

@@ -42,7 +42,8 @@ impl State {
             && self.has_spare_ids(held.slot())
             && let Some(first) = self.next_id(region, IdKind::Directory, held.slot())
         {
-            let Some(spare) = self.choose_directory_id(IdRange { first, count: tries_left }, home) else {
+            let Some(spare) = self.layout.choose_directory_id(IdRange { first, count: tries_left }, home)
+            else {
                 break;
             };
             home = home.or(Some(spare.slot()));

@@ -1,9 +1,11 @@
 //! mkdir, create, mknod, symlink, and files without a name.
 
 use super::plan::{EntryChange, NewInode, Planned, TreeChange};
+use super::spread::NEAR_TRIES_MAX;
 use crate::apply::ApplyContext;
 use crate::{EntryLookup, Inode, InodeWithAcl, Keyed, Orphan, State, hierarchy, volumes};
-use mooseng_core::id::InodeId;
+use mooseng_core::delegation::IdRange;
+use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::rules::{effects, permission};
 use mooseng_core::namespace::{Acl, AclKind, Answer, Name, Outcome, Refusal};
@@ -94,7 +96,11 @@ pub(super) fn create<'a>(
         return volumes::attach(state, key, name, root);
     }
     let id = match is_directory {
-        true => ctx.new_inode.or_else(|| state.next_directory_id(ctx.region, parent)),
+        true => ctx.new_inode.or_else(|| {
+            let first = state.next_id(ctx.region, IdKind::Directory, parent.slot())?;
+            let ids = IdRange { first, count: NEAR_TRIES_MAX };
+            state.layout.choose_directory_id(ids, state.home_of_subdirectories(parent)).or(Some(first))
+        }),
         false => ctx.new_inode.or_else(|| state.next_file_id(ctx.region, parent, directory.version())),
     };
     let Some(id) = id else {

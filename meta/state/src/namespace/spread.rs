@@ -7,7 +7,7 @@
 //! create needs no transaction and no slot outgrows a group. The runs follow the directory's version, not its size: an
 //! upload directory stays small, although all files begin there.
 
-use crate::{COUNTER_MAX, State};
+use crate::{COUNTER_MAX, Layout, Moves, Namespace, Quotas, State};
 use mooseng_core::delegation::IdRange;
 use mooseng_core::id::{IdKind, InodeId, SLOTS, Slot};
 use mooseng_core::{limit, probe};
@@ -20,41 +20,19 @@ const STRIDE: u64 = 2_531;
 /// The last ids of a slot are for its own directories.
 const KEPT_IDS: u64 = 1 << 32;
 /// Max ids that are tried for a directory in a given range. If the group has the whole range, it takes 64 on average.
-const NEAR_TRIES_MAX: u32 = 1_024;
+pub(super) const NEAR_TRIES_MAX: u32 = 1_024;
 /// A slot is crowded with so many inodes, and so many times the mean of its group.
 const CROWDED_INODES_MIN: usize = 16_384;
 const CROWDED_FACTOR: usize = 4;
 
 impl State {
-    /// Is it the root, or a directory in it without a quota? Their subdirectories begin trees of their own. Within one
-    /// group, a quota needs no allowances.
-    pub fn is_top_directory(&self, directory: InodeId) -> bool {
-        directory == InodeId::ROOT
-            || self.namespace.recorded_parent(directory) == Some(InodeId::ROOT)
-                && self.quotas.get(directory).is_none()
-    }
-
     /// The slot in whose range new subdirectories belong. `None` if any range will do.
     pub fn home_of_subdirectories(&self, parent: InodeId) -> Option<Slot> {
         let inodes = self.namespace.inodes();
         let own = inodes.summary_of(parent.slot()).records;
         let mean = || inodes.len() / self.layout.slot_table().slots_of(self.layout.group()).count().max(1);
         let is_crowded = own >= limit!(CROWDED_INODES_MIN, 4) && own > CROWDED_FACTOR * mean();
-        (!is_crowded && !self.is_top_directory(parent)).then(|| parent.slot())
-    }
-
-    /// The first of these ids for a directory of this group, if possible in the range of `home`.
-    pub fn choose_directory_id(&self, ids: IdRange, home: Option<Slot>) -> Option<InodeId> {
-        let is_near = |id: &InodeId| home.is_none_or(|home| id.slot().range() == home.range());
-        let is_own = |id: &InodeId| self.layout.owns(*id);
-        let near = ids.ids().take(NEAR_TRIES_MAX as usize).filter(is_near).find(is_own);
-        near.or_else(|| ids.ids().find(is_own))
-    }
-
-    pub(super) fn next_directory_id(&self, region: u8, parent: InodeId) -> Option<InodeId> {
-        let first = self.next_id(region, IdKind::Directory, parent.slot())?;
-        let ids = IdRange { first, count: NEAR_TRIES_MAX };
-        Some(self.choose_directory_id(ids, self.home_of_subdirectories(parent)).unwrap_or(first))
+        (!is_crowded && !self.quotas.is_top_directory(&self.namespace, parent)).then(|| parent.slot())
     }
 
     /// The id of the next file for a directory that has had this many changes.
@@ -63,7 +41,7 @@ impl State {
         let run = changes / limit!(RUN_CHANGES, 3);
         if run > 0
             && home.volume().is_none()
-            && let Some(slot) = self.slot_of_run(parent, run)
+            && let Some(slot) = self.layout.slot_of_run(&self.moves, parent, run)
             && let Some(id) = self.next_id(region, IdKind::File, slot)
             && id.counter() < COUNTER_MAX - KEPT_IDS
         {
@@ -88,17 +66,35 @@ impl State {
     pub(crate) fn has_spare_ids(&self, slot: Slot) -> bool {
         self.next_id(0, IdKind::File, slot).is_some_and(|next| next.counter() < COUNTER_MAX - KEPT_IDS)
     }
+}
+
+impl Quotas {
+    /// Is it the root, or a directory in it without a quota? Their subdirectories begin trees of their own. Within one
+    /// group, a quota needs no allowances.
+    pub fn is_top_directory(&self, namespace: &Namespace, directory: InodeId) -> bool {
+        directory == InodeId::ROOT
+            || namespace.recorded_parent(directory) == Some(InodeId::ROOT) && self.get(directory).is_none()
+    }
+}
+
+impl Layout {
+    /// The first of these ids for a directory of this group, if possible in the range of `home`.
+    pub fn choose_directory_id(&self, ids: IdRange, home: Option<Slot>) -> Option<InodeId> {
+        let is_near = |id: &InodeId| home.is_none_or(|home| id.slot().range() == home.range());
+        let is_own = |id: &InodeId| self.owns(*id);
+        let near = ids.ids().take(NEAR_TRIES_MAX as usize).filter(is_near).find(is_own);
+        near.or_else(|| ids.ids().find(is_own))
+    }
 
     /// Leaves out departing slots: their pause does not hold back the changes of other slots' directories.
-    fn slot_of_run(&self, parent: InodeId, run: u64) -> Option<Slot> {
+    fn slot_of_run(&self, moves: &Moves, parent: InodeId, run: u64) -> Option<Slot> {
         let first = parent.raw().wrapping_add(run << 20).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 52;
         let slots = u64::from(SLOTS);
         let mut candidates =
             (0..slots).filter_map(|step| Slot::new(((first + step * STRIDE) % slots) as u16));
-        let departure = self.moves.departure(&self.layout);
+        let departure = moves.departure(self);
         candidates.find(|slot| {
-            self.layout.owns_slot(*slot)
-                && departure.is_none_or(|departure| !departure.epochs.contains_key(slot))
+            self.owns_slot(*slot) && departure.is_none_or(|departure| !departure.epochs.contains_key(slot))
         })
     }
 }
@@ -128,7 +124,9 @@ mod tests {
         let kept = SlotSet::from_iter(state.owned_slots().skip(8));
         let departing = state.owned_slots().take(8).collect();
         begin(&mut state, &other, &departing);
-        let used = SlotSet::from_iter((1..200).filter_map(|run| state.slot_of_run(InodeId::ROOT, run)));
+        let used = SlotSet::from_iter(
+            (1..200).filter_map(|run| state.layout.slot_of_run(&state.moves, InodeId::ROOT, run)),
+        );
         assert!(used.is_subset(&kept) && used.len() > 45, "{used:?}");
     }
 }
