@@ -76,7 +76,7 @@ impl FileStateMachine {
     pub(super) fn yield_to_backup(&mut self) {
         if self.proposals.iter().any(is_backup_barrier) {
             self.barriers.snapshot = None;
-            self.barriers.backup_until = None;
+            plant!("barrier-waits-behind-a-pause", self.barriers.backup_until = None, ());
         }
     }
 
