@@ -16,6 +16,8 @@ use std::time::Duration;
 
 /// Entries per request.
 const PAGE_ENTRIES: u32 = 1_000;
+/// The kernel wants the attributes of the first entries even if the program does not, and they cost five times as much.
+const FIRST_PAGE_ENTRIES: u32 = 256;
 /// Max concurrent attribute queries.
 const GETATTRS_MAX: usize = 64;
 
@@ -42,7 +44,12 @@ struct PrefetchedPage {
 }
 
 fn page_query(directory: InodeId, cookie: u64) -> Query {
-    Query::ReadDir { directory, cookie, limit: limit!(PAGE_ENTRIES, 3) }
+    let limit = limit!(PAGE_ENTRIES, 3);
+    Query::ReadDir {
+        directory,
+        cookie,
+        limit: if cookie == 0 { limit.min(FIRST_PAGE_ENTRIES) } else { limit },
+    }
 }
 
 impl Mount {
