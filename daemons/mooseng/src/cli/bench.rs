@@ -15,7 +15,8 @@ use mooseng_suite::export::text;
 use mooseng_suite::{
     Comparison, Database, Error, ExportFormat, HistoryFilter, Job, Progress, Request, Run, Stop,
 };
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -93,7 +94,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<()> {
         BenchCommand::Ls => {
             let benchmarks = mooseng_suite::list();
             let text = text::benchmarks(&benchmarks);
-            options.print(Output { json: json!({ "benchmarks": benchmarks }), text })
+            options.print(Output::of_list("benchmarks", &benchmarks, text))
         }
         BenchCommand::Run(request) => {
             let job = Job::new(request)?;
@@ -125,6 +126,12 @@ struct Options {
 struct Output {
     json: Value,
     text: String,
+}
+
+impl Output {
+    fn of_list(key: &str, list: &[impl Serialize], text: String) -> Self {
+        Self { json: Value::from_iter([(key, to_json(&list))]), text }
+    }
 }
 
 impl Options {
@@ -199,13 +206,13 @@ async fn compare(database: &Database, run: Option<i64>, other: Option<i64>) -> R
 async fn list_runs(database: &Database) -> Result<Output> {
     let runs = database.runs(RUNS_LISTED).await?;
     let text = if runs.is_empty() { format!("{NO_RUNS}\n") } else { text::runs(&runs) };
-    Ok(Output { json: json!({ "runs": runs }), text })
+    Ok(Output::of_list("runs", &runs, text))
 }
 
 async fn history(database: &Database, filter: HistoryFilter) -> Result<Output> {
     let histories = database.history(&filter).await?;
     let text = if histories.is_empty() { format!("{NO_RUNS}\n") } else { text::histories(&histories) };
-    Ok(Output { json: json!({ "histories": histories }), text })
+    Ok(Output::of_list("histories", &histories, text))
 }
 
 async fn import(database: &Database, files: &[PathBuf]) -> Result<Output> {
@@ -219,7 +226,7 @@ async fn import(database: &Database, files: &[PathBuf]) -> Result<Output> {
         }
     }
     let text = format!("imported {}\n", count(ids.len() as u64, "new run"));
-    Ok(Output { json: json!({ "ids": ids }), text })
+    Ok(Output::of_list("ids", &ids, text))
 }
 
 fn read_export(path: &Path) -> std::io::Result<Vec<u8>> {
