@@ -90,7 +90,7 @@ async fn execute(admin: &Admin, subject: &Subject, options: &DrainOptions) -> Re
         (false, Some(limit)) => {
             lines.iter().try_for_each(|line| admin.surface.say(line))?;
             let late = |_| {
-                AdminError::Other(
+                AdminError::Unanswered(
                     "wait: the drain goes on; `mooseng status` shows the parts that are left".to_owned(),
                 )
             };

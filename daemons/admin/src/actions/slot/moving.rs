@@ -118,7 +118,7 @@ impl Mover {
             } else if self.env.clock().now() < progress_at + self.timeout * 2 {
                 sleep(&self.env, SEARCH_PAUSE).await;
             } else {
-                return Err(AdminError::Other(format!(
+                return Err(AdminError::Unanswered(format!(
                     "slot {first} is still between two groups; see `mooseng cluster group ls`"
                 )));
             }
