@@ -2,7 +2,7 @@
 //! Puts are in [`super::putting`].
 
 use super::batch::ReadBatch;
-use super::connections::Connections;
+use super::connections::{ByteRate, Connections};
 use super::fetch::{PartData, PartRead, ReadFailure};
 use super::pace::UploadPace;
 use super::table::{ServerList, ServerTable};
@@ -55,6 +55,8 @@ struct ServersState {
     lost: BTreeMap<PartId, Instant>,
     hedges: RetryBudget,
     pace: UploadPace,
+    /// Of all servers, in both directions.
+    rate: ByteRate,
     rng: ChaCha8Rng,
 }
 
@@ -78,9 +80,9 @@ impl ServerChannels {
     ) -> Self {
         let mut rng = env.rng("data store", env.clock().now().as_nanos());
         let salt = rng.word();
-        let (table, channels, reported, lost, pace) = Default::default();
+        let (table, channels, reported, lost, pace, rate) = Default::default();
         let hedges = RetryBudget::new(HEDGES);
-        let inner = Mutex::new(ServersState { table, channels, reported, lost, hedges, pace, rng });
+        let inner = Mutex::new(ServersState { table, channels, reported, lost, hedges, pace, rate, rng });
         Self {
             env: env.clone(),
             config,
@@ -151,14 +153,16 @@ impl ServerChannels {
     /// Records that bytes have reached a disk, or have come from it.
     pub(super) fn on_moved(&self, server: ServerId, bytes: usize) {
         let now = self.now();
-        if let Some(connections) = self.lock().connections_to(server) {
+        let mut state = self.lock();
+        state.rate.add(bytes, now);
+        if let Some(connections) = state.connections_to(server) {
             connections.rate.add(bytes, now);
         }
     }
 
     pub(super) fn bytes_per_second(&self) -> u64 {
         let now = self.now();
-        self.lock().channels.values().map(|connections| connections.rate.per_second(now)).sum()
+        self.lock().rate.per_second(now)
     }
 
     /// Have data waited for a link or a disk lately? Otherwise a hedge delays nothing.
