@@ -10,7 +10,7 @@ use crate::{Delegations, State};
 use mooseng_core::delegation::{BATCH_SPARES_MAX, IdRange};
 use mooseng_core::id::{IdKind, InodeId};
 
-/// How many ids a batch tries, to find those that hash to this group. A restore assumes a bounded rate.
+/// How many ids a batch tries, to find those that hash to the right range and group.
 const TRIED_IDS_MAX: u32 = 16_384;
 
 impl Delegations {
