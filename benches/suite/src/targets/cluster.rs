@@ -8,7 +8,6 @@ use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const LOOPBACK_SERVERS: &str = "127.0.0.1:9421,127.0.0.1:9422,127.0.0.1:9423";
 const SECOND_REGION_SERVERS: &str = "127.0.0.1:9521,127.0.0.1:9522,127.0.0.1:9523";
 const SERVER_HOST: &str = Link::SERVER_ADDRESS;
 const META_PORTS: [u32; 3] = [9_421, 9_422, 9_423];
@@ -163,11 +162,11 @@ impl Cluster {
             );
             self.start_server("meta", server, &options)?;
         }
+        let metadata = meta_addresses("127.0.0.1");
         for number in 0..self.build.chunks {
             let port = CHUNK_PORT_FIRST + number;
-            let options = format!(
-                "--listen {SERVER_HOST}:{port} --metadata {LOOPBACK_SERVERS} --rack {number} --segment 4MiB"
-            );
+            let options =
+                format!("--listen {SERVER_HOST}:{port} --metadata {metadata} --rack {number} --segment 4MiB");
             self.start_server("chunk", CHUNK_SERVER_FIRST + number, &options)?;
         }
         self.host.clone().wait_until("the servers are on the link", || {
@@ -210,8 +209,7 @@ impl Cluster {
     }
 
     fn addresses(&self) -> String {
-        let host = if self.build.remote { SERVER_HOST } else { "127.0.0.1" };
-        META_PORTS.map(|port| format!("{host}:{port}")).join(",")
+        meta_addresses(if self.build.remote { SERVER_HOST } else { "127.0.0.1" })
     }
 
     fn command(&self, namespace: &Namespace, arguments: &str) -> Command {
@@ -288,4 +286,8 @@ impl Cluster {
     pub(crate) fn pause(&self, server: u64) -> Result<Paused> {
         Ok(Paused::new(self.process(server)?)?)
     }
+}
+
+fn meta_addresses(host: &str) -> String {
+    META_PORTS.map(|port| format!("{host}:{port}")).join(",")
 }
