@@ -12,7 +12,7 @@ use std::path::Path;
 pub(crate) fn create(data: &Path, address: &str, groups: u16) -> String {
     std::fs::create_dir_all(data).expect("mkdir");
     // Dropping the runtime releases the directory's lock.
-    crate::support::runtime().block_on(async {
+    let cluster = crate::support::runtime().block_on(async {
         let (env, server) = (RealEnv::start(data).expect("an Env"), ServerId(1));
         let cluster = ClusterId(env.rng("cluster", 0).between(100, u64::MAX));
         let voters = vec![(ReplicaId(1), server, Address::new(address))];
@@ -20,5 +20,8 @@ pub(crate) fn create(data: &Path, address: &str, groups: u16) -> String {
         let config = FormatConfig { cluster, server, voters, state: Default::default(), journal };
         server::format_groups(env.handle(), config, groups).await.expect("a new group");
         cluster.0.to_string()
-    })
+    });
+    // A write in the background holds the lock until it ends.
+    std::fs::File::open(data).and_then(|directory| directory.lock()).expect("the lock");
+    cluster
 }
