@@ -185,7 +185,7 @@ impl Adapter {
         }
         let env = self.env.clone();
         let mount = self.mount.clone();
-        self.runtime.spawn(async move {
+        let rest = async move {
             let left = pin!(mount.left_region(began_in_fallback).map(|()| Errno::EIO));
             let interrupted = pin!(interrupted);
             let result = match select(work, select(interrupted, left)).await {
@@ -193,7 +193,9 @@ impl Adapter {
                 Either::Right((ended, _)) => Err(ended.factor_first().0),
             };
             respond(result);
-        });
+        };
+        // The compiler would copy the runtime's code for each type of future.
+        self.runtime.spawn(rest.boxed());
     }
 
     /// Like [`Self::serve`], but passes a clone of `args` to each attempt. Invalid arguments fail

@@ -278,7 +278,7 @@ impl<'a> ClusterRun<'a> {
 
     /// Runs until `end` or the first violation, injecting faults as they become due.
     fn run_until(&mut self, end: Instant) {
-        self.run_while(end, || true);
+        self.run_while(end, &|| true);
     }
 
     fn run_for(&mut self, span: Duration) {
@@ -300,7 +300,7 @@ impl<'a> ClusterRun<'a> {
             *lock(&slot) = Some(output);
             record.wake();
         });
-        self.run_while(self.sim.now() + limit, || lock(&result).is_none());
+        self.run_while(self.sim.now() + limit, &|| lock(&result).is_none());
         lock(&result).take()
     }
 
@@ -321,7 +321,7 @@ impl<'a> ClusterRun<'a> {
     }
 
     /// A task that makes `holds` false must wake the record.
-    fn run_while(&mut self, end: Instant, holds: impl Fn() -> bool) {
+    fn run_while(&mut self, end: Instant, holds: &dyn Fn() -> bool) {
         loop {
             self.monitor.inject_due(self.sim.control());
             if self.has_failed() || self.sim.now() >= end || !holds() {
