@@ -139,10 +139,17 @@ fn list(state: &State, directory: InodeId, cookie: u64, limit: u32) -> Outcome {
     let limit = limit.min(limit!(ENTRIES_MAX, 2)) as usize;
     let limit = plant!("control-short-listings", limit, limit.div_ceil(2));
     let mut remaining = state.namespace.entries_after(directory, cookie);
-    let mut entries = Vec::with_capacity(limit.min(64));
-    for (cookie, entry) in remaining.by_ref().take(limit) {
+    let page = Vec::from_iter(remaining.by_ref().take(limit));
+    // The names of a page share one allocation.
+    let mut names = Vec::new();
+    for (_, entry) in &page {
+        names.extend_from_slice(entry.name());
+    }
+    let mut names = Bytes::from(names);
+    let mut entries = Vec::with_capacity(page.len());
+    for (cookie, entry) in page {
         // The name was validated on creation and on restore from an image.
-        let name = Name::new(entry.name().to_vec())?;
+        let name = Name::new(names.split_to(entry.name().len()))?;
         entries.push(DirEntry { cookie, name, inode: entry.inode(), kind: entry.kind() });
     }
     let end = remaining.next().is_none();
