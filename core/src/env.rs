@@ -23,7 +23,7 @@ pub use net::{
     Accepted, Address, Arrival, Body, Conn, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Frame, FrameReceiver,
     FrameSender, Listener, Net, NetError, Received,
 };
-pub use wait::{Elapsed, Progress, sleep, timeout, timeout_at, timeout_if_idle};
+pub use wait::{Elapsed, Progress, sleep, timeout, timeout_at, timeout_if_idle, yield_now};
 
 use crate::telemetry::Recorder;
 use std::any::Any;

@@ -3,9 +3,11 @@
 use super::Env;
 use crate::time::Instant;
 use futures::future::{Either, select};
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
 /// The timeout expired.
@@ -15,6 +17,18 @@ pub struct Elapsed;
 
 pub async fn sleep(env: &Env, wait: Duration) {
     env.clock().sleep_until(env.clock().now() + wait).await;
+}
+
+/// Lets other tasks run.
+pub fn yield_now() -> impl Future<Output = ()> {
+    let mut has_yielded = false;
+    poll_fn(move |context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
 }
 
 /// Runs `work` for at most `wait`. Work that is ready at the deadline counts as done.

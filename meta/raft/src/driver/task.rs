@@ -8,6 +8,7 @@ use crate::Members;
 use crate::handle::{Denied, GroupView, Input};
 use crate::machine::{AppliedEntry, ReplicatedState, StateMachine};
 use crate::replica::{CommittedEntry, Notice, Output};
+use mooseng_core::env::yield_now;
 use mooseng_core::event::Event;
 use mooseng_core::id::ReplicaId;
 use raft::eraftpb::MessageType;
@@ -305,22 +306,11 @@ async fn execute<M: StateMachine>(machine: &mut M, output: Output, applied: &mut
         apply(machine, committed);
         *applied += 1;
         if applied.is_multiple_of(STEP_ENTRIES_MAX) {
-            yield_thread().await;
+            // The group takes no input meanwhile.
+            yield_now().await;
         }
     }
     machine.reads_confirmed(&output.reads);
-}
-
-/// Lets other tasks run. The group takes no input meanwhile.
-fn yield_thread() -> impl Future<Output = ()> {
-    let mut has_yielded = false;
-    poll_fn(move |context| {
-        if std::mem::replace(&mut has_yielded, true) {
-            return Poll::Ready(());
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
 }
 
 fn notice<M: StateMachine>(machine: &mut M, notice: Notice) {
