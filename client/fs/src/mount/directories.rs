@@ -7,7 +7,7 @@ use futures::channel::oneshot;
 use futures::future::{Either, join, select};
 use futures::lock::Mutex;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use mooseng_core::env::timeout_at;
+use mooseng_core::env::{timeout_at, yield_now};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Name, Query, Refusal};
 use mooseng_core::time::Instant;
@@ -168,6 +168,12 @@ impl Mount {
             };
             match answer {
                 Ok(Answer::Entries { entries, end }) => {
+                    // Many programs read only the first page, and the kernel always wants its attributes.
+                    if let Some(last) = entries.last().filter(|_| cookie != 0 && !end) {
+                        *next_page = Some(self.prefetch_page(directory, last.cookie, attributes));
+                        // The query leaves first, so that the server works while this page is returned.
+                        yield_now().await;
+                    }
                     let page = ListedPage {
                         directory: directory.inode,
                         cookie,
@@ -176,10 +182,6 @@ impl Mount {
                         by_lookups: false,
                     };
                     self.on_listed(&directory.caller, &page);
-                    // Many programs read only the first page, and the kernel always wants its attributes.
-                    if let Some(last) = entries.last().filter(|_| cookie != 0 && !end) {
-                        *next_page = Some(self.prefetch_page(directory, last.cookie, attributes));
-                    }
                     listing.set_page(cookie, entries, end);
                 }
                 Ok(other) => return Err(unexpected_reply(&other)),
