@@ -5,8 +5,8 @@ use bytes::Bytes;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::rules::permission;
 use mooseng_core::namespace::{
-    Access, Answer, Attr, Caller, DirEntry, FileExtent, FileKind, Name, Outcome, Query, Refusal, XattrName,
-    XattrNamespace,
+    Access, Answer, Attr, Caller, DirEntry, FileExtent, FileKind, NAME_BYTES_MAX, Name, Outcome, Query,
+    Refusal, XattrName, XattrNamespace,
 };
 use mooseng_core::{limit, plant, probe};
 use std::collections::BTreeSet;
@@ -14,6 +14,9 @@ use std::ops::Range;
 
 /// Max directory entries per reply, whatever the request's limit, so that the reply fits in a message.
 pub const ENTRIES_MAX: u32 = 1_000;
+/// A page of a live directory may have so many entries, while their names are no longer than those of a full one.
+const SHORT_ENTRIES_MAX: u32 = 4_000;
+const PAGE_NAME_BYTES_MAX: usize = ENTRIES_MAX as usize * NAME_BYTES_MAX;
 /// Max extents per reply.
 pub const EXTENTS_MAX: usize = 512;
 /// Max inline bytes per reply, except that one slice always fits. Clients map more of a file than they read,
@@ -136,14 +139,18 @@ pub fn items_read(state: &State, query: &Query) -> Vec<Item> {
 
 /// Lists the entries with cookies greater than `cookie`, whether or not that cookie's entry still exists.
 fn list(state: &State, directory: InodeId, cookie: u64, limit: u32) -> Outcome {
-    let limit = limit.min(limit!(ENTRIES_MAX, 2)) as usize;
+    let limit = limit.min(limit!(SHORT_ENTRIES_MAX, 2)) as usize;
     let limit = plant!("control-short-listings", limit, limit.div_ceil(2));
     let mut remaining = state.namespace.entries_after(directory, cookie);
-    let page = Vec::from_iter(remaining.by_ref().take(limit));
+    let mut page = Vec::new();
     // The names of a page share one allocation.
     let mut names = Vec::new();
-    for (_, entry) in &page {
+    while page.len() < limit
+        && names.len() + NAME_BYTES_MAX <= PAGE_NAME_BYTES_MAX
+        && let Some((cookie, entry)) = remaining.next()
+    {
         names.extend_from_slice(entry.name());
+        page.push((cookie, entry));
     }
     let mut names = Bytes::from(names);
     let mut entries = Vec::with_capacity(page.len());
@@ -153,7 +160,6 @@ fn list(state: &State, directory: InodeId, cookie: u64, limit: u32) -> Outcome {
         entries.push(DirEntry { cookie, name, inode: entry.inode(), kind: entry.kind() });
     }
     let end = remaining.next().is_none();
-    assert!(entries.len() <= limit && limit <= ENTRIES_MAX as usize, "the reply size is bounded");
     assert!(entries.is_sorted_by_key(|entry| entry.cookie), "a listing is sorted by cookie");
     Ok(Answer::Entries { entries, end })
 }

@@ -14,8 +14,9 @@ use mooseng_core::time::Instant;
 use mooseng_core::{limit, plant, probe};
 use std::time::Duration;
 
-/// Entries per request.
+/// Entries per request, with and without their attributes.
 const PAGE_ENTRIES: u32 = 1_000;
+const PLAIN_PAGE_ENTRIES: u32 = 4_000;
 /// The kernel wants the attributes of the first entries even if the program does not, and they cost five times as much.
 const FIRST_PAGE_ENTRIES: u32 = 256;
 /// Max concurrent attribute queries.
@@ -43,8 +44,8 @@ struct PrefetchedPage {
     answer: oneshot::Receiver<Answer>,
 }
 
-fn page_query(directory: InodeId, cookie: u64) -> Query {
-    let limit = limit!(PAGE_ENTRIES, 3);
+fn page_query(directory: InodeId, cookie: u64, attributes: bool) -> Query {
+    let limit = if attributes { limit!(PAGE_ENTRIES, 3) } else { limit!(PLAIN_PAGE_ENTRIES, 3) };
     Query::ReadDir {
         directory,
         cookie,
@@ -161,7 +162,7 @@ impl Mount {
                 Some(page) => page.answer.await.ok(),
                 None => None,
             };
-            let query = page_query(directory.inode, cookie);
+            let query = page_query(directory.inode, cookie, attributes);
             let answer = match prefetched {
                 Some(answer) => Ok(answer),
                 None => self.sessions.list(&directory.caller, &query, attributes).await,
@@ -198,7 +199,7 @@ impl Mount {
         let (mut sender, answer) = oneshot::channel();
         let sessions = self.sessions.clone();
         let caller = directory.caller.clone();
-        let query = page_query(directory.inode, cookie);
+        let query = page_query(directory.inode, cookie, attributes);
         self.env.spawn("read-ahead", async move {
             let page = Box::pin(sessions.list(&caller, &query, attributes));
             let Either::Left((Ok(page), _)) = select(page, sender.cancellation()).await else { return };

@@ -21,6 +21,7 @@ use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::data::file_to_cut;
 use mooseng_meta_state::data::inline_budget::inline_memory;
 use mooseng_meta_state::data::map_memory::added_max;
+use mooseng_meta_state::query::ENTRIES_MAX;
 use mooseng_meta_state::sessions::{answered, is_abandoned};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -409,7 +410,7 @@ impl FileStateMachine {
             return Grant::default();
         }
         // The attributes of another volume would make the reply wait for its regions.
-        let listed = listed.filter(|inode| inode.volume() == queried.volume());
+        let listed = listed.take(ENTRIES_MAX as usize).filter(|inode| inode.volume() == queried.volume());
         let inodes = listed.filter(|inode| self.group.state.attr(*inode).is_some());
         let inodes = std::iter::once(queried).chain(inodes).collect();
         let mut granted = self.grant_leases(session, inodes, self.group.replica().applied());

@@ -207,3 +207,20 @@ fn the_hash_depends_only_on_the_state() {
     apply(&mut other.state, index, &command(9, CommandKind::Noop));
     assert_ne!(clone.hash(), other.state.hash(), "even a no-op changes the hash");
 }
+
+#[test]
+fn a_page_of_long_names_has_fewer_entries() {
+    for (length, expected) in [(10, (1_100, true)), (255, (1_000, false))] {
+        let mut shard = Shard::new(StateConfig::default());
+        for number in 0..1_100 {
+            let name = Name::new(format!("{number:0length$}")).unwrap();
+            let op = Op::Create { parent: InodeId::ROOT, name, mode: 0o644, umasked: 0, uid: 0, gid: 0 };
+            shard.run_unchecked(1, op);
+        }
+        let listing = Query::ReadDir { directory: InodeId::ROOT, cookie: 0, limit: u32::MAX };
+        let Ok(Answer::Entries { entries, end }) = query(&shard.state, &Caller::ROOT, &listing) else {
+            panic!()
+        };
+        assert_eq!((entries.len(), end), expected);
+    }
+}
