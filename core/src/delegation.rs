@@ -302,6 +302,13 @@ impl LocalAppend {
 }
 
 impl LocalAction {
+    pub fn slot(&self) -> Slot {
+        match self {
+            Self::Op { op, .. } => op.slot(),
+            Self::Append(append) => append.inode.slot(),
+        }
+    }
+
     /// The id that it takes from the ranges of its directory.
     pub fn created_file(&self) -> Option<InodeId> {
         match self {

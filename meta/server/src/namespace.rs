@@ -113,6 +113,14 @@ impl Service {
         }
     }
 
+    /// Each change of a batch counts in its own slot.
+    fn count_changes(&self, op: &Op) {
+        let Op::Batch(batch) = op else { return self.count_load(op.slot(), SlotUse::Change) };
+        for change in &batch.changes {
+            self.count_load(change.action.slot(), SlotUse::Change);
+        }
+    }
+
     /// Checks that a mount or a worker may open a session.
     async fn admit(&self, call: &Call, requester: &Arc<Requester>) -> Result<()> {
         match read_at(self.server.group()?, SessionId(0), ReadRequest::Admit, Some(requester.clone()))
@@ -304,7 +312,7 @@ impl Metadata for Service {
 
     async fn mutate(&self, call: Call, request: MutateRequest) -> Result<MutateReply> {
         let op = Op::try_from(convert::required("op", request.op)?)?;
-        self.count_load(op.slot(), SlotUse::Change);
+        self.count_changes(&op);
         let requester = requester(&call, request.proofs.as_ref())?;
         // Any other change would open an existing file for writing, without a check.
         let may_open = requester.is_none() || matches!(op, Op::Create { .. } | Op::CreateUnnamed { .. });
