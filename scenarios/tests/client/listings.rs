@@ -5,7 +5,7 @@ use futures::FutureExt;
 use mooseng_client::mount::{AccessMode, Mount, NewFile, WriteMode};
 use mooseng_client::write_behind::WriteBehind;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Caller, Name, Op};
+use mooseng_core::namespace::{AttrChange, Caller, Name, Op};
 use mooseng_core::plant;
 use mooseng_sim_model::testing::mkdir_in;
 
@@ -250,5 +250,35 @@ fn one_lock_file_asks_for_no_delegation_but_a_second_one_does() {
             Box::pin(mount.change(ROOT, op)).await.unwrap();
             assert_eq!(mount.write_behind_stats().batches > 0, asks);
         }
+    });
+}
+
+#[test]
+fn a_removal_gets_no_delegation_that_its_user_cannot_use() {
+    let mut world = with_tree();
+    world.run(1, |hosts| async move {
+        let mount = &hosts[1].mount;
+        let (_, tree) = find_tree(&hosts[1]).await;
+        let change = AttrChange { mode: Some(0o1777), ..AttrChange::default() };
+        Box::pin(mount.change(ROOT, &Op::SetAttr { inode: tree, change })).await.unwrap();
+        for name in ["mine", "mine too"].map(|text| Name::new(text).unwrap()) {
+            let op = Op::Mkdir { parent: tree, name, mode: 0o755, umasked: 0, uid: 7, gid: 7 };
+            Box::pin(mount.change(ROOT, &op)).await.unwrap();
+        }
+        mount.close().await.unwrap();
+    });
+    world.run(0, |hosts| async move {
+        let host = &hosts[0];
+        host.mount.set_write_behind(WriteBehind::On);
+        host.pause(2_000).await;
+        let (_, tree) = find_tree(host).await;
+        let user = Caller { uid: 7, gid: 7, groups: Vec::new() };
+        for name in ["mine", "mine too"].map(|text| Name::new(text).unwrap()) {
+            list(&host.mount, tree).await;
+            Box::pin(host.mount.change(&user, &Op::Rmdir { parent: tree, name })).await.unwrap();
+        }
+        list(&host.mount, tree).await;
+        host.pause(100).await;
+        assert!(host.mount.write_behind_stats().delegations <= 1);
     });
 }

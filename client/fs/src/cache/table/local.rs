@@ -84,6 +84,18 @@ impl Facts for CacheTable {
 }
 
 impl CacheTable {
+    /// Lets the next batches ask for what similar changes need.
+    fn record_demand(&mut self, call: &LocalCall<'_>) {
+        match call.action {
+            LocalAction::Op { op: Op::Mkdir { parent, .. }, .. } => self.queue.expect_mkdir(*parent),
+            LocalAction::Op { op: Op::Unlink { .. } | Op::Rmdir { .. }, .. } => {
+                let squashed = call.rule.map(|rule| rule.squash_caller(call.caller));
+                self.walks.remover = squashed.or_else(|| Some(call.caller.clone()));
+            }
+            _ => {}
+        }
+    }
+
     /// Answers a change from the cache, and queues it.
     pub(crate) fn change_locally(
         &mut self,
@@ -91,9 +103,7 @@ impl CacheTable {
         mount: &MountState,
         now: Instant,
     ) -> Result<Accepted, Obstacle> {
-        if let LocalAction::Op { op: Op::Mkdir { parent, .. }, .. } = call.action {
-            self.queue.expect_mkdir(*parent);
-        }
+        self.record_demand(call);
         let directories = self.held_directories(call, mount, now);
         let directories = directories.map_err(|obstacle| self.on_obstacle(call.action, obstacle, now))?;
         let may_be_outside =

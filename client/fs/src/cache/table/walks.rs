@@ -18,6 +18,9 @@ const SCANNED_MAX: usize = 1_024;
 pub(super) struct Walks {
     looks_up_until: Instant,
     removes_until: Instant,
+    /// The user of the last removal, and the directory of the last rmdir.
+    pub(super) remover: Option<Caller>,
+    rmdir_parent: Option<InodeId>,
 }
 
 impl CacheTable {
@@ -106,6 +109,7 @@ impl CacheTable {
     /// Asks for the siblings of a removed directory. `rm -r` visits them next.
     pub(crate) fn on_rmdir(&mut self, parent: InodeId, is_owned: impl Fn(InodeId) -> bool, now: Instant) {
         self.walks.removes_until = now + WALK_PAUSE_MAX;
+        self.walks.rmdir_parent = Some(parent);
         self.ask_ahead(parent, is_owned, now);
     }
 
@@ -133,7 +137,9 @@ impl CacheTable {
         const LISTED_MAX: usize = 8;
         let parent = self.cached(directory).and_then(|cached| cached.parent);
         let is_reached = parent.into_iter().chain([directory]).any(|held| self.queue.holds(held));
-        if now >= self.walks.removes_until || !is_reached || directory.volume().is_some() {
+        // `rm -r` lists a directory before it removes anything there.
+        let is_removing = now < self.walks.removes_until && self.walks.rmdir_parent != Some(directory);
+        if !is_removing || !is_reached || directory.volume().is_some() {
             return Vec::new();
         }
         self.ask_ahead(directory, is_owned, now);
@@ -147,12 +153,17 @@ impl CacheTable {
         if !self.queue.may_ask_ahead() {
             return;
         }
-        let Some(names) = self.names(parent) else { return };
+        let (Some(names), Some(remover)) = (self.names(parent), &self.walks.remover) else { return };
         let is_wanted = |child: &InodeId| {
             child.kind() == IdKind::Directory && is_owned(*child) && self.queue.may_ask(*child, now)
         };
-        let siblings: Vec<InodeId> =
-            names.children().take(SCANNED_MAX).filter(is_wanted).take(BATCH_DIRECTORIES_MAX).collect();
+        // A delegation makes other mounts wait, so a user gets none for a directory that it cannot change.
+        let may_empty = |child: &InodeId| {
+            let verdict = self.cached(*child).and_then(|cached| cached.may(remover, Access::WRITE));
+            !matches!(verdict, Some(Err(_)))
+        };
+        let wanted = names.children().take(SCANNED_MAX).filter(is_wanted).filter(may_empty);
+        let siblings = Vec::from_iter(wanted.take(BATCH_DIRECTORIES_MAX));
         for sibling in siblings {
             drop(self.queue.ask(sibling));
         }
