@@ -56,6 +56,8 @@ pub struct LocalBatch {
     pub is_forced: bool,
     /// How many further spares it wants.
     pub spares: u32,
+    /// The directory whose subdirectories will take them.
+    pub spares_for: Option<InodeId>,
 }
 
 /// A change in a mount's queue, before any squashing.

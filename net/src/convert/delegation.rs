@@ -17,7 +17,7 @@ use mooseng_core::namespace::Refusal;
 use mooseng_core::time::WallTime;
 
 messages! {
-    "batch" => LocalBatch { group, slot, tenure, used, changes, returned, wanted, is_forced, spares }
+    "batch" => LocalBatch { group, slot, tenure, used, changes, returned, wanted, is_forced, spares, spares_for }
     "batch.changes.append" => LocalAppend { inode, offset, bytes, slices, mtime, clear_set_id, key }
     "batch" => BatchAnswer { tenure, applied, refusal, created, grants, spares, budget, limits, near_limit, time }
     "batch.grants" => DirectoryGrant { directory, ids, credit, may_mkdir }

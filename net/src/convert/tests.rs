@@ -566,6 +566,7 @@ fn local_batch(rng: &mut ChaCha8Rng) -> LocalBatch {
         wanted: several(rng, inode),
         is_forced: rng.chance(500_000),
         spares: rng.below(3) as u32,
+        spares_for: rng.chance(500_000).then_some(InodeId::ROOT),
     }
 }
 

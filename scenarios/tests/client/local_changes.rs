@@ -10,6 +10,7 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AttrChange, Caller, Op};
 use mooseng_sim_machine::{Fault, MachineConfig, NodeId, Sim};
 use mooseng_sim_model::testing::{mkdir_in, name};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ impl World {
         world
     }
 
-    /// The writer holds `/home`, which has the file `old`, and has spares.
+    /// The writer holds `/top/home`, which has the file `old`, and has spares.
     fn new() -> Self {
         let mut sim = Sim::new(1, MachineConfig::calm());
         add_metadata_servers(&mut sim);
@@ -54,11 +55,12 @@ impl World {
         world.run(WRITER, |user| async move {
             user.mount.set_write_behind(WriteBehind::On);
             sleep(&user.env, Duration::from_secs(6)).await;
-            let home = user.mkdir(InodeId::ROOT, "home").await;
+            let top = user.mkdir(InodeId::ROOT, "top").await;
+            let home = user.mkdir(top, "home").await;
             user.mkdir(home, "first").await;
             user.create(home, "old", b"old contents").await;
             user.mount.sync().await.unwrap();
-            user.find(InodeId::ROOT, &["home"]).await;
+            user.find(InodeId::ROOT, &["top", "home"]).await;
         });
         world
     }
@@ -80,7 +82,7 @@ impl World {
     fn queue_changes(&mut self) -> InodeId {
         self.run(WRITER, |user| async move {
             let changes = async {
-                let home = user.find(InodeId::ROOT, &["home"]).await;
+                let home = user.find(InodeId::ROOT, &["top", "home"]).await;
                 let new = user.mkdir(home, "new").await;
                 let deep = user.mkdir(new, "deep").await;
                 user.create(deep, "file", b"deep").await;
@@ -146,8 +148,8 @@ fn new_directories_and_rewrites_wait_for_no_server() {
     let mut world = World::cut_off();
     world.queue_changes();
     assert!(world.sync());
-    assert_eq!(world.read(&["home", "new", "deep", "file"]), "deep");
-    assert_eq!(world.read(&["home", "old"]), "second");
+    assert_eq!(world.read(&["top", "home", "new", "deep", "file"]), "deep");
+    assert_eq!(world.read(&["top", "home", "old"]), "second");
 }
 
 #[test]
@@ -155,12 +157,15 @@ fn a_late_directory_keeps_its_id_and_a_late_rewrite_succeeds() {
     let mut world = World::cut_off();
     let new = world.queue_changes();
     world.run(RIVAL, |user| async move {
-        user.mkdir(user.find(InodeId::ROOT, &["home"]).await, "other").await;
+        user.mkdir(user.find(InodeId::ROOT, &["top", "home"]).await, "other").await;
     });
     assert!(world.sync());
-    assert_eq!(world.run(RIVAL, |user| async move { user.find(InodeId::ROOT, &["home", "new"]).await }), new);
-    assert_eq!(world.read(&["home", "new", "deep", "file"]), "deep");
-    assert_eq!(world.read(&["home", "old"]), "second");
+    assert_eq!(
+        world.run(RIVAL, |user| async move { user.find(InodeId::ROOT, &["top", "home", "new"]).await }),
+        new
+    );
+    assert_eq!(world.read(&["top", "home", "new", "deep", "file"]), "deep");
+    assert_eq!(world.read(&["top", "home", "old"]), "second");
 }
 
 #[test]
@@ -168,14 +173,14 @@ fn a_late_directory_and_a_late_rewrite_give_way_to_another_mount() {
     let mut world = World::cut_off();
     let new = world.queue_changes();
     let old = world.run(RIVAL, |user| async move {
-        let home = user.find(InodeId::ROOT, &["home"]).await;
+        let home = user.find(InodeId::ROOT, &["top", "home"]).await;
         user.mkdir(home, "new").await;
         let old = user.find(home, &["old"]).await;
         user.rewrite(old, b"of the rival").await;
         old
     });
     assert!(!world.sync());
-    assert_eq!(world.read(&["home", "old"]), "of the rival");
+    assert_eq!(world.read(&["top", "home", "old"]), "of the rival");
     assert_eq!(world.read(&["lost+found", "0", &old.raw().to_string()]), "second");
     assert_eq!(world.read(&["lost+found", "0", &format!("{}-new", new.raw()), "deep", "file"]), "deep");
 }
@@ -185,7 +190,7 @@ fn an_open_file_outlasts_the_delegation_of_its_directory() {
     for read in [true, false] {
         let mut world = World::new();
         let (old, handle) = world.run(WRITER, |user| async move {
-            let old = user.find(InodeId::ROOT, &["home", "old"]).await;
+            let old = user.find(InodeId::ROOT, &["top", "home", "old"]).await;
             let mode = AccessMode { read, write: true, ..AccessMode::default() };
             let handle = Box::pin(user.mount.open_file(ROOT, old, mode)).await.unwrap().handle;
             if !read {
@@ -195,7 +200,7 @@ fn an_open_file_outlasts_the_delegation_of_its_directory() {
         });
         world.cut_writer_off();
         world.run(RIVAL, |user| async move {
-            let parent = user.find(InodeId::ROOT, &["home"]).await;
+            let parent = user.find(InodeId::ROOT, &["top", "home"]).await;
             let unlink = Op::Unlink { parent, name: name("old"), expected: None };
             Box::pin(user.mount.change(ROOT, &unlink)).await.unwrap();
         });
@@ -208,4 +213,22 @@ fn an_open_file_outlasts_the_delegation_of_its_directory() {
             Box::pin(user.mount.release(handle)).await.unwrap();
         });
     }
+}
+
+#[test]
+fn each_project_stays_in_a_range_of_its_own() {
+    let ranges = World::new().run(WRITER, |user| async move {
+        let top = user.find(InodeId::ROOT, &["top"]).await;
+        let mut ranges = BTreeSet::new();
+        for project in 0..12 {
+            let project = user.mkdir(top, &project.to_string()).await;
+            for child in 0..12 {
+                let child = user.mkdir(project, &child.to_string()).await;
+                assert_eq!(user.mkdir(child, "deep").await.slot().range(), project.slot().range());
+            }
+            ranges.insert(project.slot().range());
+        }
+        ranges
+    });
+    assert!(ranges.len() >= 6, "{ranges:?}");
 }

@@ -219,6 +219,7 @@ impl Sender {
             returned: Vec::new(),
             wanted: Vec::new(),
             spares: 0,
+            spares_for: None,
             ..failed
         };
         if !self.session.is_lost() {

@@ -108,6 +108,10 @@ struct Held {
     may_mkdir: bool,
     /// No mkdir has taken its id yet.
     is_spare: bool,
+    /// The parent for which the leader has chosen this spare.
+    chosen_for: Option<InodeId>,
+    /// The leader puts its subdirectories into other ranges of slots.
+    spreads: bool,
 }
 
 #[derive(Debug)]

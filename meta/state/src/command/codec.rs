@@ -11,7 +11,7 @@ use mooseng_net::proto::namespace as proto;
 use prost::Message;
 
 /// Each level has one format. The numbers up to this one belong to development builds, and are refused.
-const FORMAT_OFFSET: u8 = 18;
+const FORMAT_OFFSET: u8 = 19;
 
 fields!(struct Command { time, elapsed, stamp, region, deleted_max, kind }
     where |command| command.region < 64 && command.deleted_max > 0);

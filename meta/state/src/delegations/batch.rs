@@ -229,8 +229,8 @@ impl Run<'_> {
         }
         let takes_spares =
             |directory: &&InodeId| self.holds(**directory) && directory.volume() == batch.slot.volume();
-        let is_in_tree = |directory: &&InodeId| self.state.home_of_subdirectories(**directory).is_some();
-        if let Some(parent) = terms.may_mkdir.iter().filter(takes_spares).max_by_key(is_in_tree) {
+        let is_named = |directory: &&InodeId| batch.spares_for == Some(**directory);
+        if let Some(parent) = terms.may_mkdir.iter().filter(takes_spares).max_by_key(is_named) {
             self.spares = self.state.grant_spares(&ctx, *parent, terms);
         }
         self.state.delegations.refill_budget(ctx.session, terms.budget);

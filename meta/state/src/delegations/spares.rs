@@ -35,8 +35,7 @@ impl State {
         let mut spares = Vec::new();
         let Some(region) = self.region_of_ids(ctx, held) else { return spares };
         let mut tries_left = TRIED_IDS_MAX;
-        // The spares of one batch are usually for one tree.
-        let mut home = self.home_of_subdirectories(held);
+        let home = self.home_of_subdirectories(held);
         while spares.len() < terms.spares.min(BATCH_SPARES_MAX) as usize
             && self.may_hold_more(ctx.session)
             && self.has_spare_ids(held.slot())
@@ -46,7 +45,6 @@ impl State {
             else {
                 break;
             };
-            home = home.or(Some(spare.slot()));
             tries_left -= (spare.counter() - first.counter()) as u32 + 1;
             self.namespace.reserve_id(spare);
             self.delegations.add(spare, ctx.session);

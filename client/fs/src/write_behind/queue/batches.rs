@@ -222,6 +222,7 @@ impl Queue {
         let fixed = used.iter().chain(self.held.keys()).copied().find(is_alike);
         self.prefers_wanted = !changes.is_empty();
         self.totals.batches += 1;
+        let (spares, spares_for) = self.missing_spares(first);
         let batch = LocalBatch {
             group,
             slot: fixed.unwrap_or(first).slot(),
@@ -231,7 +232,8 @@ impl Queue {
             returned,
             wanted: self.wanted.keys().copied().filter(is_alike).take(listed_max).collect(),
             is_forced: mode == WriteBehind::Forced,
-            spares: self.missing_spares(first),
+            spares,
+            spares_for,
         };
         Flight { batch, has_fixed_slot: fixed.is_some() }
     }
@@ -266,7 +268,7 @@ impl Queue {
         self.leader_time = answer.time;
         self.answered_at = now;
         self.asked_at = self.sent_at;
-        self.take_grants(answer, now);
+        self.take_grants(answer, flight.batch.spares_for, now);
         if answer.applied as usize == flight.batch.changes.len() {
             for directory in &flight.batch.returned {
                 self.held.remove(directory);
@@ -279,13 +281,11 @@ impl Queue {
     }
 
     /// The leader's amounts do not include the changes that are still queued.
-    fn take_grants(&mut self, answer: &BatchAnswer, now: Instant) {
+    fn take_grants(&mut self, answer: &BatchAnswer, spares_for: Option<InodeId>, now: Instant) {
         let pay =
             self.changes.iter().try_fold(answer.budget, |left, queued| left.checked_sub(queued.cost.budget));
         self.budget = pay.unwrap_or_default();
-        for spare in &answer.spares {
-            self.held.insert(spare.directory, Held { used_at: now, is_spare: true, ..Held::default() });
-        }
+        self.add_spares(answer, spares_for, now);
         for grant in answer.grants.iter().chain(&answer.spares) {
             let is_removed = self.dirty.last_change(grant.directory).is_some_and(|last| last.attr.is_none());
             if is_removed {

@@ -62,6 +62,7 @@ async fn forge(session: &Session, scene: &Scene, lie: Lie) -> Option<()> {
         wanted: vec![own, foreign, scene.layout.top],
         is_forced: false,
         spares: 2,
+        spares_for: None,
     };
     let granted = send(session, batch.clone()).await?;
     let is_confined = granted.grants.iter().all(|grant| grant.directory == own);
