@@ -110,8 +110,6 @@ struct Held {
     is_spare: bool,
     /// The parent for which the leader has chosen this spare.
     chosen_for: Option<InodeId>,
-    /// The leader puts its subdirectories into other ranges of slots.
-    spreads: bool,
 }
 
 #[derive(Debug)]

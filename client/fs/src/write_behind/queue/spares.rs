@@ -48,7 +48,9 @@ impl Queue {
 
     fn spares_for(&self, parent: InodeId) -> impl Iterator<Item = InodeId> {
         let unused = self.held.iter().filter(|(_, held)| held.is_spare && !held.is_returning);
-        let spreads = self.held.get(&parent).is_some_and(|held| held.spreads);
+        // If the leader puts the parent's subdirectories into other ranges, each begins a tree of its own.
+        let spreads =
+            self.held.iter().any(|(id, held)| held.chosen_for == Some(parent) && !is_near(*id, parent));
         let fitting = unused.filter(move |(spare, held)| {
             held.chosen_for == Some(parent) || !spreads && is_near(**spare, parent)
         });
@@ -64,9 +66,6 @@ impl Queue {
         for spare in &answer.spares {
             let held = Held { used_at: now, is_spare: true, chosen_for, ..Held::default() };
             self.held.insert(spare.directory, held);
-            if let Some(parent) = chosen_for.filter(|parent| !is_near(spare.directory, *parent)) {
-                self.held.entry(parent).and_modify(|held| held.spreads = true);
-            }
         }
     }
 
