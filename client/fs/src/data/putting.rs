@@ -24,8 +24,8 @@ use std::time::Duration;
 const PUTS_MAX: usize = 4;
 /// A part is resent to the same server once if the server lost some of it or the connection broke.
 const FAILURES_MAX: u32 = 2;
-/// A connection that breaks after pieces have arrived is no failure, this many times.
-const RESUMPTIONS_MAX: u32 = 8;
+/// A connection that breaks after pieces have arrived ends a run of failures, this many times for each piece.
+const RESUMPTIONS_PER_PIECE: usize = 2;
 /// A server discards an idle upload. Its next piece may wait for minutes on a full link.
 const KEEP_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -59,7 +59,8 @@ impl ServerChannels {
         let access = PartAccess { slice: encoded.part.slice, server, right: PartRight::Write };
         let mut put = Put { servers: self, server, encoded, source: source.as_ref(), arrived: 0.into() };
         let mut failures = 0;
-        let mut resumptions = 0;
+        let mut resumptions_left =
+            RESUMPTIONS_PER_PIECE * encoded.bytes.len().div_ceil(self.config.put_bytes_max);
         let mut is_stopped = false;
         while failures < FAILURES_MAX {
             let before = *put.arrived.get_mut();
@@ -81,10 +82,9 @@ impl ServerChannels {
                     failures += u32::from(before == 0);
                     *put.arrived.get_mut() = 0;
                 }
-                Err(CallError::Lost(_))
-                    if *put.arrived.get_mut() > before && resumptions < RESUMPTIONS_MAX =>
-                {
-                    resumptions += 1;
+                Err(CallError::Lost(_)) if *put.arrived.get_mut() > before && resumptions_left > 0 => {
+                    resumptions_left -= 1;
+                    failures = 0;
                 }
                 Err(CallError::Lost(_)) => failures += 1,
                 Err(CallError::Unreachable(why)) => {
