@@ -446,9 +446,12 @@ impl SessionShared {
                 history.timeouts += u32::from(matches!(miss, Miss::Silent | Miss::StaleConnection));
                 self.offer_relay(&server, &miss);
                 // Polls are cheap and sent one at a time, so they do not use the retry budget.
+                let is_redirected = matches!(miss, Miss::NotLeader(Some(_)));
                 let wait = self.reroute(group, |link, rng| link.route.miss(&server, miss, rng));
+                // A first poll often asks a follower, and the group grants no lease before it has answered one.
+                let wait = if is_redirected && wait.is_zero() { wait } else { wait.max(POLL_PAUSE) };
                 // The kernel has to drop its pages when the leases end, also during the pause.
-                let next = self.env.clock().now() + wait.max(POLL_PAUSE);
+                let next = self.env.clock().now() + wait;
                 self.env.clock().sleep_until(expiry.map_or(next, |until| until.min(next))).await;
                 cache_owner.check_expiry(self.env.clock().now()).await;
                 PollResult::PollAgain
