@@ -45,9 +45,9 @@ subject! {
             trashed_inodes: BySlot<StateTable<TrashedInode>>,
         }
         slot_indexes {
-            /// The trash by owner and expiry, and the first expiry of each queue.
-            252 => trash_queues: BySlot<Tree<(TrashQueue, TrashItem), ()>>,
-            253 => trash_heads: BySlot<Tree<(WallTime, TrashQueue), ()>>,
+            /// The trash by owner and expiry, and the first expiry of each lane.
+            252 => trash_queues: BySlot<Tree<(queues::TrashLane, TrashItem), ()>>,
+            253 => trash_heads: BySlot<Tree<(WallTime, queues::TrashLane), ()>>,
             /// The trash of each owner, and of all.
             254 => trash_totals: SlotSums<Option<TrashOwner>, TrashTotal>,
         }

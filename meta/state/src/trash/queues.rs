@@ -1,6 +1,9 @@
 //! Orders and counts the trash by owner. All changes of the two tables pass here.
 //!
 //! A slot's *queues* are sorted by expiry. A second, small index has the head of each, so no search visits all owners.
+//!
+//! After a step of the clock, a record may wait for its whole lifetime again, and so do those behind it. Each queue
+//! therefore has a *lane* for each power of two of lifetimes: no record waits for one that lives twice as long.
 
 use super::{RemovedName, TrashedInode};
 use crate::{Data, EntryKey, Namespace, State, Trash, fields};
@@ -39,6 +42,20 @@ pub struct TrashQueue {
     pub has_data: bool,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) struct TrashLane {
+    queue: TrashQueue,
+    /// The number of bits of the lifetime in nanoseconds.
+    lifetime_bits: u32,
+}
+
+impl TrashLane {
+    fn new(queue: TrashQueue, removed: WallTime, expiry: WallTime) -> Self {
+        let lifetime = expiry.0.saturating_sub(removed.0).max(0);
+        Self { queue, lifetime_bits: i64::BITS - lifetime.leading_zeros() }
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum TrashKey {
     Name { directory: InodeId, cookie: u64 },
@@ -64,6 +81,7 @@ pub struct TrashTotal {
 
 fields!(closed struct TrashOwner { quota, user });
 fields!(closed struct TrashQueue { owner, has_data });
+fields!(closed struct TrashLane { queue, lifetime_bits });
 fields!(closed enum TrashKey {
     1 => Name { directory, cookie },
     2 => Inode { inode, directory },
@@ -85,7 +103,7 @@ impl TrashTotal {
 /// What the indexes know of a record.
 struct Queued {
     slot: Slot,
-    queue: TrashQueue,
+    lane: TrashLane,
     item: TrashItem,
     total: TrashTotal,
 }
@@ -93,12 +111,10 @@ struct Queued {
 impl Queued {
     fn name(key: EntryKey, name: &RemovedName) -> Self {
         let EntryKey { directory, cookie } = key;
+        let owner = TrashOwner { quota: name.quota.raw(), user: name.owner };
         Self {
             slot: directory.slot(),
-            queue: TrashQueue {
-                owner: TrashOwner { quota: name.quota.raw(), user: name.owner },
-                has_data: false,
-            },
+            lane: TrashLane::new(TrashQueue { owner, has_data: false }, name.removed, name.expiry),
             item: TrashItem { expiry: name.expiry, record: TrashKey::Name { directory, cookie } },
             total: TrashTotal { records: 1, ..TrashTotal::default() },
         }
@@ -109,7 +125,7 @@ impl Queued {
         let owner = TrashOwner { quota: trashed.quota.raw(), user: trashed.owner };
         Self {
             slot: inode.slot(),
-            queue: TrashQueue { owner, has_data: bytes > 0 },
+            lane: TrashLane::new(TrashQueue { owner, has_data: bytes > 0 }, trashed.removed, trashed.expiry),
             item: TrashItem { expiry: trashed.expiry, record: TrashKey::Inode { inode, directory } },
             total: TrashTotal {
                 records: 1,
@@ -121,22 +137,28 @@ impl Queued {
     }
 }
 
-type Queues = Tree<(TrashQueue, TrashItem), ()>;
+type Queues = Tree<(TrashLane, TrashItem), ()>;
 
-fn start_of(queue: TrashQueue) -> (TrashQueue, TrashItem) {
+fn start_of(lane: TrashLane) -> (TrashLane, TrashItem) {
     let record = TrashKey::Name { directory: InodeId::default(), cookie: 0 };
-    (queue, TrashItem { expiry: WallTime(i64::MIN), record })
+    (lane, TrashItem { expiry: WallTime(i64::MIN), record })
 }
 
-fn items_of(queues: &Queues, queue: TrashQueue) -> impl Iterator<Item = TrashItem> {
-    queues
-        .iter_from(&start_of(queue))
-        .map_while(move |((found, item), ())| (*found == queue).then_some(*item))
+fn lanes_of(queues: &Queues, queue: TrashQueue) -> impl Iterator<Item = TrashLane> {
+    let first_from = move |lifetime_bits| {
+        let ((found, _), ()) = queues.first_from(&start_of(TrashLane { queue, lifetime_bits }))?;
+        (found.queue == queue).then_some(*found)
+    };
+    std::iter::successors(first_from(0), move |lane| first_from(lane.lifetime_bits + 1))
 }
 
-fn head_of(queues: &Queues, queue: TrashQueue) -> Option<(WallTime, TrashQueue)> {
-    let ((found, item), ()) = queues.first_from(&start_of(queue))?;
-    (*found == queue).then_some((item.expiry, queue))
+fn items_of(queues: &Queues, lane: TrashLane) -> impl Iterator<Item = TrashItem> {
+    queues.iter_from(&start_of(lane)).map_while(move |((found, item), ())| (*found == lane).then_some(*item))
+}
+
+fn head_of(queues: &Queues, lane: TrashLane) -> Option<(WallTime, TrashLane)> {
+    let ((found, item), ()) = queues.first_from(&start_of(lane))?;
+    (*found == lane).then_some((item.expiry, lane))
 }
 
 /// All replicas get the same result, unlike from a summary.
@@ -184,17 +206,16 @@ impl Trash {
         }
     }
 
-    /// The items that expire by `now`. Each queue ends before its first item that is not due.
+    /// The items that expire by `now`. Each lane ends before its first item that is not due.
     pub fn trash_until(
         &self,
         now: WallTime,
         is_due: impl Fn(&TrashItem) -> bool + Copy,
     ) -> impl Iterator<Item = TrashItem> {
         self.trash_heads.partitions().flat_map(move |(slot, heads)| {
-            let due = heads.iter().map_while(move |((expiry, queue), ())| (*expiry <= now).then_some(*queue));
-            let queues =
-                due.filter_map(move |queue| Some(items_of(self.trash_queues.partition(slot)?, queue)));
-            queues.flat_map(move |items| items.take_while(move |item| item.expiry <= now && is_due(item)))
+            let due = heads.iter().map_while(move |((expiry, lane), ())| (*expiry <= now).then_some(*lane));
+            let lanes = due.filter_map(move |lane| Some(items_of(self.trash_queues.partition(slot)?, lane)));
+            lanes.flat_map(move |items| items.take_while(move |item| item.expiry <= now && is_due(item)))
         })
     }
 
@@ -203,7 +224,8 @@ impl Trash {
         let mut walks = Vec::new();
         let mut heads = BinaryHeap::new();
         for (_, partition) in self.trash_queues.partitions() {
-            for mut walk in queues.iter().map(|queue| items_of(partition, *queue)) {
+            for lane in queues.iter().flat_map(|queue| lanes_of(partition, *queue)) {
+                let mut walk = items_of(partition, lane);
                 if let Some(item) = walk.next() {
                     heads.push(Reverse((item, walks.len())));
                     walks.push(walk);
@@ -260,23 +282,23 @@ impl Trash {
         Some(trashed)
     }
 
-    fn enqueue(&mut self, Queued { slot, queue, item, total }: Queued) {
-        self.change_queue(slot, queue, |queues| _ = queues.insert((queue, item), ()));
+    fn enqueue(&mut self, Queued { slot, lane, item, total }: Queued) {
+        self.change_lane(slot, lane, |queues| _ = queues.insert((lane, item), ()));
         self.trash_totals.add(slot, None, total);
-        self.trash_totals.add(slot, Some(queue.owner), total);
+        self.trash_totals.add(slot, Some(lane.queue.owner), total);
     }
 
-    fn dequeue(&mut self, Queued { slot, queue, item, total }: Queued) {
-        self.change_queue(slot, queue, |queues| _ = queues.remove(&(queue, item)));
+    fn dequeue(&mut self, Queued { slot, lane, item, total }: Queued) {
+        self.change_lane(slot, lane, |queues| _ = queues.remove(&(lane, item)));
         self.trash_totals.subtract(slot, None, total);
-        self.trash_totals.subtract(slot, Some(queue.owner), total);
+        self.trash_totals.subtract(slot, Some(lane.queue.owner), total);
     }
 
-    fn change_queue(&mut self, slot: Slot, queue: TrashQueue, change: impl FnOnce(&mut Queues)) {
+    fn change_lane(&mut self, slot: Slot, lane: TrashLane, change: impl FnOnce(&mut Queues)) {
         let (before, after) = self.trash_queues.edit(slot, |queues| {
-            let before = head_of(queues, queue);
+            let before = head_of(queues, lane);
             change(queues);
-            (before, head_of(queues, queue))
+            (before, head_of(queues, lane))
         });
         if before != after {
             self.trash_heads.edit(slot, |heads| {
