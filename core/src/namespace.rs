@@ -7,6 +7,7 @@ mod caller;
 mod expected;
 mod lock;
 mod name;
+mod page;
 mod permission;
 mod quota;
 pub mod rules;
@@ -22,6 +23,7 @@ pub use lock::{
     set_range,
 };
 pub use name::{NAME_BYTES_MAX, Name, TARGET_BYTES_MAX, Target, parse_path_text, path_text};
+pub use page::{DirEntry, DirPage};
 pub use permission::{InodeFlags, Permissions};
 pub use quota::{Limit, LimitUse, Quota, QuotaLimits, Totals};
 pub use shape::{ContentChange, Shape, Subject};
@@ -538,15 +540,6 @@ impl<Node: Clone> Query<Node> {
     }
 }
 
-/// A directory entry. `cookie` resumes the listing after it.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct DirEntry {
-    pub cookie: u64,
-    pub name: Name,
-    pub inode: InodeId,
-    pub kind: FileKind,
-}
-
 /// The result of a successful [`Op`] or [`Query`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
@@ -557,7 +550,7 @@ pub enum Answer {
     /// SetQuota and PurgeTrash.
     Done,
     /// For ReadDir. `end` marks the end of the listing.
-    Entries { entries: Vec<DirEntry>, end: bool },
+    Entries { entries: DirPage, end: bool },
     /// For GrantSlices: `count` consecutive ids starting at `first`.
     Slices { first: SliceId, count: u32 },
     /// For Map: sorted, disjoint extents clipped to the range, and their slices without duplicates. Gaps read

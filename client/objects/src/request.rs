@@ -197,7 +197,7 @@ impl Request {
             match outcome(self.mount().query_view(&CALLER, View::Live, &query).await)? {
                 Ok(Answer::Entries { entries, end }) => {
                     let next_cookie = if end { None } else { entries.last().map(|last| last.cookie) };
-                    Ok(Some(EntryPage { entries, next_cookie }))
+                    Ok(Some(EntryPage { entries: entries.to_vec(), next_cookie }))
                 }
                 Ok(other) => Err(Error::Internal(format!("unexpected reply to a listing: {other:?}"))),
                 Err(Refusal::Stale) => Ok(None),

@@ -2,6 +2,7 @@
 
 use super::Refusal;
 use bytes::Bytes;
+use std::borrow::Borrow;
 use std::fmt;
 
 /// Max length of a directory entry name.
@@ -46,14 +47,23 @@ pub struct Name(Bytes);
 impl Name {
     pub fn new(name: impl Into<Bytes>) -> Result<Self, Refusal> {
         let name = name.into();
+        Self::check(&name).map(|()| Self(name))
+    }
+
+    pub(super) fn check(name: &[u8]) -> Result<(), Refusal> {
         if name.len() > NAME_BYTES_MAX {
             return Err(Refusal::NameTooLong);
         }
-        let forbidden = name.is_empty() || &name[..] == b"." || &name[..] == b"..";
+        let forbidden = name.is_empty() || name == b"." || name == b"..";
         if forbidden || name.iter().any(|byte| matches!(byte, 0 | b'/')) {
             return Err(Refusal::Invalid);
         }
-        Ok(Self(name))
+        Ok(())
+    }
+
+    /// For bytes that have passed [`Self::check`].
+    pub(super) fn checked(name: Bytes) -> Self {
+        Self(name)
     }
 
     pub fn as_bytes(&self) -> &[u8] {
@@ -62,6 +72,12 @@ impl Name {
 
     pub fn into_bytes(self) -> Bytes {
         self.0
+    }
+}
+
+impl Borrow<[u8]> for Name {
+    fn borrow(&self) -> &[u8] {
+        &self.0
     }
 }
 

@@ -26,7 +26,7 @@ impl Namespace {
         cookie: u64,
     ) -> Result<(Vec<DirEntry>, bool)> {
         match self.query(path, Query::ReadDir { directory, cookie, limit: PAGE }).await? {
-            Answer::Entries { entries, end } => Ok((entries, end)),
+            Answer::Entries { entries, end } => Ok((entries.to_vec(), end)),
             other => Err(unexpected_reply(&other)),
         }
     }

@@ -102,7 +102,7 @@ async fn list(session: &Session, directory: InodeId, visit: &mut Visit) -> Resul
         match session.query(&Query::ReadDir { directory, cookie, limit: PAGE_ENTRIES }).await?.outcome {
             Ok(Answer::Entries { entries, end }) => {
                 next = if end { None } else { entries.last().map(|last| last.cookie) };
-                let below = entries.into_iter().filter(|entry| entry.kind == FileKind::Directory);
+                let below = entries.owned().filter(|entry| entry.kind == FileKind::Directory);
                 visit.subdirectories.extend(below.map(|entry| (entry.inode, entry.name)));
             }
             other => visit.refusal = other.err().or(Some(Refusal::Invalid)),

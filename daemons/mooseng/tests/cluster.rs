@@ -506,7 +506,7 @@ async fn names(session: &Session) -> BTreeSet<Bytes> {
             panic!("the root is a directory: {:?}", reply.outcome);
         };
         cookie = entries.last().map_or(cookie, |last| last.cookie);
-        names.extend(entries.into_iter().map(|entry| entry.name.into_bytes()));
+        names.extend(entries.owned().map(|entry| entry.name.into_bytes()));
         if end {
             return names;
         }

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::rules::permission;
 use mooseng_core::namespace::{
-    Access, Answer, Attr, Caller, DirEntry, FileExtent, FileKind, NAME_BYTES_MAX, Name, Outcome, Query,
-    Refusal, XattrName, XattrNamespace,
+    Access, Answer, Attr, Caller, DirEntry, DirPage, FileExtent, FileKind, Outcome, Query, Refusal,
+    XattrName, XattrNamespace,
 };
 use mooseng_core::{limit, plant, probe};
 use std::collections::BTreeSet;
@@ -14,9 +14,9 @@ use std::ops::Range;
 
 /// Max directory entries per reply, whatever the request's limit, so that the reply fits in a message.
 pub const ENTRIES_MAX: u32 = 1_000;
-/// A page of a live directory may have so many entries, while their names are no longer than those of a full one.
+/// A page of a live directory may have so many entries, in no more bytes than a full one of long names.
 const SHORT_ENTRIES_MAX: u32 = 4_000;
-const PAGE_NAME_BYTES_MAX: usize = ENTRIES_MAX as usize * NAME_BYTES_MAX;
+const PAGE_BYTES_MAX: usize = ENTRIES_MAX as usize * DirPage::ENTRY_BYTES_MAX;
 /// Max extents per reply.
 pub const EXTENTS_MAX: usize = 512;
 /// Max inline bytes per reply, except that one slice always fits. Clients map more of a file than they read,
@@ -141,26 +141,19 @@ pub fn items_read(state: &State, query: &Query) -> Vec<Item> {
 fn list(state: &State, directory: InodeId, cookie: u64, limit: u32) -> Outcome {
     let limit = limit.min(limit!(SHORT_ENTRIES_MAX, 2)) as usize;
     let limit = plant!("control-short-listings", limit, limit.div_ceil(2));
-    let mut remaining = state.namespace.entries_after(directory, cookie);
-    let mut page = Vec::new();
-    // The names of a page share one allocation.
-    let mut names = Vec::new();
-    while page.len() < limit
-        && names.len() + NAME_BYTES_MAX <= PAGE_NAME_BYTES_MAX
-        && let Some((cookie, entry)) = remaining.next()
-    {
-        names.extend_from_slice(entry.name());
-        page.push((cookie, entry));
-    }
-    let mut names = Bytes::from(names);
-    let mut entries = Vec::with_capacity(page.len());
-    for (cookie, entry) in page {
-        // The name was validated on creation and on restore from an image.
-        let name = Name::new(names.split_to(entry.name().len()))?;
-        entries.push(DirEntry { cookie, name, inode: entry.inode(), kind: entry.kind() });
-    }
-    let end = remaining.next().is_none();
-    assert!(entries.is_sorted_by_key(|entry| entry.cookie), "a listing is sorted by cookie");
+    let listed = state.namespace.entries_after(directory, cookie).take(limit);
+    // The names were validated on creation and on restore from an image.
+    let listed = listed.map(|(cookie, entry)| DirEntry {
+        cookie,
+        name: entry.name(),
+        inode: entry.inode(),
+        kind: entry.kind(),
+    });
+    let entries = DirPage::fill(listed, PAGE_BYTES_MAX);
+    let last = entries.last().map_or(cookie, |last| last.cookie);
+    let end = state.namespace.entries_after(directory, last).next().is_none();
+    assert!(entries.len() <= limit && entries.bytes().len() <= PAGE_BYTES_MAX, "the reply size is bounded");
+    assert!(entries.iter().is_sorted_by_key(|entry| entry.cookie), "a listing is sorted by cookie");
     Ok(Answer::Entries { entries, end })
 }
 

@@ -9,7 +9,7 @@ pub use later_bytes::SharedExtents;
 use crate::{Result, State};
 use mooseng_core::history::{Snapshot, View};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Access, Answer, Attr, Caller, FileKind, Outcome, Query, Refusal};
+use mooseng_core::namespace::{Access, Answer, Attr, Caller, DirPage, FileKind, Outcome, Query, Refusal};
 
 pub fn query(state: &State, view: View, caller: &Caller, query: &Query) -> Outcome {
     match view {
@@ -36,7 +36,7 @@ pub fn query_beyond(snapshot: &Snapshot, query: &Query) -> Outcome {
             Ok(Answer::Attr(Attr { kind: FileKind::Directory, links: 2, ..attr }))
         }
         Query::Lookup { .. } => Err(Refusal::NotFound),
-        Query::ReadDir { .. } => Ok(Answer::Entries { entries: Vec::new(), end: true }),
+        Query::ReadDir { .. } => Ok(Answer::Entries { entries: DirPage::default(), end: true }),
         Query::Parent { .. } => Ok(Answer::Parent(inode)),
         Query::GetXattr { .. } => Err(Refusal::NoAttribute),
         Query::ListXattr { .. } => Ok(Answer::XattrNames(Vec::new())),

@@ -2,10 +2,10 @@
 
 use super::Malformed;
 use super::field::required;
-use super::table::{Field, enums, messages};
+use super::table::{Field, enums};
 use crate::proto::namespace as proto;
 use crate::proto::namespace::outcome::Kind;
-use mooseng_core::namespace::{Answer, DirEntry, FileLock, Outcome, Refusal, XattrName};
+use mooseng_core::namespace::{Answer, FileLock, Outcome, Refusal, XattrName};
 
 impl From<&Outcome> for proto::Outcome {
     fn from(outcome: &Outcome) -> Self {
@@ -14,10 +14,9 @@ impl From<&Outcome> for proto::Outcome {
             Ok(Answer::Attr(attr)) => Kind::Attr(attr.into()),
             Ok(Answer::Batch(answer)) => Kind::Batch(proto::BatchAnswer::from(&**answer)),
             Ok(Answer::Done) => Kind::Done(proto::Done {}),
-            Ok(Answer::Entries { entries, end }) => Kind::Entries(proto::Entries {
-                entries: entries.iter().map(proto::DirEntry::from).collect(),
-                end: *end,
-            }),
+            Ok(Answer::Entries { entries, end }) => {
+                Kind::Entries(proto::Entries { entries: entries.put(), end: *end })
+            }
             Ok(Answer::Slices { first, count }) => {
                 Kind::Slices(proto::Slices { first: first.raw(), count: *count })
             }
@@ -64,11 +63,8 @@ impl TryFrom<proto::Outcome> for Outcome {
             Kind::Attr(attr) => Ok(Answer::Attr(attr.try_into()?)),
             Kind::Batch(answer) => Ok(Answer::Batch(Box::new(answer.try_into()?))),
             Kind::Done(proto::Done {}) => Ok(Answer::Done),
-            Kind::Entries(entries) => {
-                let end = entries.end;
-                let entries =
-                    entries.entries.into_iter().map(DirEntry::try_from).collect::<Result<_, _>>()?;
-                Ok(Answer::Entries { entries, end })
+            Kind::Entries(proto::Entries { entries, end }) => {
+                Ok(Answer::Entries { entries: Field::take("entries.entries", entries)?, end })
             }
             Kind::Slices(granted) => Ok(Answer::Slices {
                 first: Field::take("slices.first", granted.first)?,
@@ -107,10 +103,6 @@ impl TryFrom<proto::Outcome> for Outcome {
             }),
         })
     }
-}
-
-messages! {
-    "entries" => DirEntry { cookie, name, inode, kind }
 }
 
 enums! {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mooseng_core::class::FileClass;
 use mooseng_core::history::View;
 use mooseng_core::id::{InodeId, SessionId, SliceId};
-use mooseng_core::namespace::{Name, Target, XattrName};
+use mooseng_core::namespace::{DirPage, Name, Refusal, Target, XattrName};
 use mooseng_core::time::WallTime;
 
 /// A value that travels in a protobuf field of type `Wire`.
@@ -60,6 +60,8 @@ fields! {
     SessionId as u64: |id| id.0, session;
     FileClass as u32: |class| class.to_raw(), file_class;
     Name as Bytes: |name| name.clone().into_bytes(), |field, wire| checked(field, "name", wire, Name::new);
+    DirPage as Bytes: |page| page.bytes().clone(),
+        |field, wire| checked(field, "page", wire, |bytes| DirPage::decode(&bytes).ok_or(Refusal::Invalid));
     Target as Bytes: |target| target.clone().into_bytes(),
         |field, wire| checked(field, "target", wire, Target::new);
     XattrName as Bytes: |name| name.clone().into_bytes(),

@@ -292,7 +292,7 @@ fn describe_outcome(outcome: &Outcome) -> String {
         ),
         Ok(Answer::Entries { entries, end }) => {
             let names: Vec<String> =
-                entries.iter().map(|entry| format!("{:?} {:?}", entry.name, entry.inode)).collect();
+                entries.owned().map(|entry| format!("{:?} {:?}", entry.name, entry.inode)).collect();
             format!("[{}]{}", names.join(", "), if *end { ", the end" } else { "" })
         }
         Ok(Answer::Slices { first, count }) => format!("{count} slices from {first} on"),

@@ -317,7 +317,7 @@ impl Model {
                 }
             }
             (Query::ReadDir { directory, cookie, limit }, Ok(Answer::Entries { entries, end })) => {
-                self.list(self.live(*directory), *cookie, *limit, entries, *end)
+                self.list(self.live(*directory), *cookie, *limit, &entries.to_vec(), *end)
             }
             (Query::GetXattr { inode, name }, Ok(Answer::Value(value))) => {
                 self.observe_xattr(self.live(*inode), name, value)

@@ -95,7 +95,7 @@ impl RealShard {
             let Ok(Answer::Entries { entries, .. }) = query(&self.state, &Caller::ROOT, &listing) else {
                 continue;
             };
-            for entry in entries {
+            for entry in entries.owned() {
                 left.push(entry.inode);
                 tree.entries.push(TreeEntry { parent: id, name: entry.name, inode: entry.inode });
             }

@@ -125,7 +125,7 @@ impl<'a> RequestedValues<'a> {
         match (input, answer) {
             (_, Answer::Attr(attr)) => self.check_attr(attr),
             (CallInput::Query(Query::ReadDir { directory, .. }), Answer::Entries { entries, .. }) => {
-                entries.iter().try_for_each(|entry| self.check_name(*directory, &entry.name))
+                entries.owned().try_for_each(|entry| self.check_name(*directory, &entry.name))
             }
             _ => Ok(()),
         }

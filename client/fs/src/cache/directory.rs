@@ -2,7 +2,7 @@
 //! must hold a lease on the directory.
 
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{DirEntry, FileKind, Name};
+use mooseng_core::namespace::{DirEntry, DirPage, FileKind, Name};
 use mooseng_core::{limit, plant};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -41,8 +41,8 @@ pub(super) struct CachedDir {
     elsewhere: BTreeMap<InodeId, FileKind>,
     /// Any name missing from `names` and `listing` does not exist.
     names_complete: bool,
-    /// By cookie, from the start and without a gap. For a name that is in both, `names` decides.
-    listing: Vec<DirEntry>,
+    /// By cookie, from the start and without a gap. No page is empty. For a name that is in both, `names` decides.
+    listing: Vec<DirPage>,
     /// Each lookup brings this up to date, so a program that only lists does not pay for it.
     index: RefCell<ListingIndex>,
     /// Nothing follows the listing.
@@ -68,7 +68,7 @@ pub(super) struct CachedDir {
     bytes: usize,
 }
 
-/// The names of the first `length` entries of a listing.
+/// The names of the first `length` pages of a listing.
 #[derive(Debug, Default)]
 struct ListingIndex {
     names: BTreeMap<Name, InodeId>,
@@ -76,8 +76,9 @@ struct ListingIndex {
 }
 
 impl ListingIndex {
-    fn find(&mut self, listing: &[DirEntry], name: &Name) -> Option<InodeId> {
-        self.names.extend(listing[self.length..].iter().map(|entry| (entry.name.clone(), entry.inode)));
+    fn find(&mut self, listing: &[DirPage], name: &Name) -> Option<InodeId> {
+        let new = listing[self.length..].iter().flat_map(DirPage::owned);
+        self.names.extend(new.map(|entry| (entry.name, entry.inode)));
         self.length = listing.len();
         self.names.get(name).copied()
     }
@@ -110,8 +111,12 @@ impl CachedDir {
             && self.names.values().all(|state| *state == NameState::Absent)
     }
 
+    fn listed(&self) -> impl Iterator<Item = DirEntry<&[u8]>> {
+        self.listing.iter().flat_map(DirPage::iter)
+    }
+
     pub(super) fn children(&self) -> impl Iterator<Item = InodeId> {
-        let listed = self.listing.iter().filter(|entry| !self.names.contains_key(&entry.name));
+        let listed = self.listed().filter(|entry| !self.names.contains_key(entry.name));
         let found = self.names.values().filter_map(|state| match state {
             NameState::Present(child) => Some(*child),
             NameState::Absent | NameState::Unknown => None,
@@ -120,11 +125,9 @@ impl CachedDir {
     }
 
     /// The entry with which `rm -r` begins. The order is that of hashes, so other programs rarely do.
-    pub(super) fn first_listed(&self) -> Option<(&Name, InodeId)> {
-        if self.listing.len() < limit!(ORDERED_ENTRIES_MIN, 1) {
-            return None;
-        }
-        self.listing.first().map(|entry| (&entry.name, entry.inode))
+    pub(super) fn first_listed(&self) -> Option<(&[u8], InodeId)> {
+        self.listed().nth(limit!(ORDERED_ENTRIES_MIN, 1) - 1)?;
+        self.listed().next().map(|entry| (entry.name, entry.inode))
     }
 
     pub(super) fn has_changed_first(&self) -> bool {
@@ -177,7 +180,7 @@ impl CachedDir {
 
     /// Invalidates a name that is about to change, and the whole listing.
     pub(super) fn invalidate(&mut self, name: &Name) {
-        self.has_changed_first = self.first_listed().is_some_and(|(first, _)| first == name);
+        self.has_changed_first = self.first_listed().is_some_and(|(first, _)| first == name.as_bytes());
         self.drop_listing();
         if plant!(
             "complete-directory-misses-rename-target",
@@ -190,8 +193,9 @@ impl CachedDir {
 
     /// Keeps only the names of the listing.
     fn drop_listing(&mut self) {
-        for entry in std::mem::take(&mut self.listing) {
-            self.bytes -= listed_bytes(&entry);
+        let listing = std::mem::take(&mut self.listing);
+        self.bytes -= listing.iter().map(listed_bytes).sum::<usize>();
+        for entry in listing.iter().flat_map(DirPage::owned) {
             if let Entry::Vacant(free) = self.names.entry(entry.name) {
                 self.bytes += ENTRY_BYTES + free.key().as_bytes().len();
                 free.insert(NameState::Present(entry.inode));
@@ -219,26 +223,26 @@ impl CachedDir {
     }
 
     /// Caches the page of the listing that follows `cookie`.
-    pub(super) fn insert_page(&mut self, cookie: u64, entries: &[DirEntry], end: bool) {
+    pub(super) fn insert_page(&mut self, cookie: u64, entries: &DirPage, end: bool) {
         if cookie == 0 && self.listing.is_empty() {
             self.prefetched_to = 0;
             self.is_prefetched = false;
             self.was_listed = true;
         }
         // A page after a gap is fetched again once the gap is filled.
-        let listed_to = self.listing.last().map_or(0, |last| last.cookie);
+        let listed_to = self.listing.last().map_or(0, last_cookie);
         let has_gap = plant!("listing-cached-across-a-gap", cookie > listed_to, false);
-        for entry in entries {
-            if has_gap || self.names.contains_key(&entry.name) {
-                self.insert(&entry.name, Some(entry.inode));
-            }
-        }
+        let mut known = entries.clone();
+        known.retain(|entry| has_gap || self.names.contains_key(entry.name));
+        known.owned().for_each(|entry| self.insert(&entry.name, Some(entry.inode)));
         if has_gap || self.listing_complete {
             return;
         }
-        let new = &entries[entries.partition_point(|entry| entry.cookie <= listed_to)..];
-        self.bytes += new.iter().map(listed_bytes).sum::<usize>();
-        self.listing.extend_from_slice(new);
+        let new = entries.after(listed_to);
+        if !new.is_empty() {
+            self.bytes += listed_bytes(&new);
+            self.listing.push(new);
+        }
         self.listing_complete = end;
         self.names_complete |= end;
     }
@@ -280,7 +284,7 @@ impl CachedDir {
     }
 
     /// All entries, once, if lookups have listed them.
-    pub(super) fn take_walked(&mut self) -> Option<Vec<DirEntry>> {
+    pub(super) fn take_walked(&mut self) -> Option<DirPage> {
         if !self.listing_complete || !std::mem::take(&mut self.is_walked) {
             return None;
         }
@@ -302,17 +306,22 @@ impl CachedDir {
 
     /// Returns up to `limit` entries after `cookie`, and whether the listing ends there. `None` on a cache
     /// miss.
-    pub(super) fn page(&self, cookie: u64, limit: usize) -> Option<(Vec<DirEntry>, bool)> {
-        let rest = &self.listing[self.listing.partition_point(|entry| entry.cookie <= cookie)..];
-        let entries = Vec::from_iter(rest.iter().take(limit).cloned());
-        let end = self.listing_complete && rest.len() <= limit;
+    pub(super) fn page(&self, cookie: u64, limit: usize) -> Option<(DirPage, bool)> {
+        let pages = &self.listing[self.listing.partition_point(|page| last_cookie(page) <= cookie)..];
+        let mut rest = pages.iter().flat_map(DirPage::iter).skip_while(|entry| entry.cookie <= cookie);
+        let entries = DirPage::from_iter(rest.by_ref().take(limit));
+        let end = self.listing_complete && rest.next().is_none();
         (end || !entries.is_empty()).then_some((entries, end))
     }
 }
 
-/// The memory of an entry in the listing and in its index.
-fn listed_bytes(entry: &DirEntry) -> usize {
-    2 * ENTRY_BYTES + entry.name.as_bytes().len()
+fn last_cookie(page: &DirPage) -> u64 {
+    page.last().map_or(0, |last| last.cookie)
+}
+
+/// The memory of a page in the listing and in its index.
+fn listed_bytes(page: &DirPage) -> usize {
+    page.bytes().len() + (1 + page.len()) * ENTRY_BYTES
 }
 
 #[cfg(test)]
@@ -326,12 +335,12 @@ mod tests {
             |cookie| DirEntry { cookie, name: name(cookie), inode: InodeId::ROOT, kind: FileKind::Directory };
         let present = NameState::Present(InodeId::ROOT);
         let mut directory = CachedDir::default();
-        directory.insert_page(0, &[1, 2].map(entry), false);
+        directory.insert_page(0, &DirPage::from_iter([1, 2].map(entry)), false);
         assert_eq!(directory.index.borrow().length, 0);
         assert_eq!([2, 3].map(|number| directory.find(&name(number))), [present, NameState::Unknown]);
-        directory.insert_page(1, &[2, 3].map(entry), true);
-        assert_eq!(directory.index.borrow().length, 2);
-        assert_eq!(directory.page(0, 9), Some(([1, 2, 3].map(entry).to_vec(), true)));
+        directory.insert_page(1, &DirPage::from_iter([2, 3].map(entry)), true);
+        assert_eq!(directory.index.borrow().length, 1);
+        assert_eq!(directory.page(0, 9), Some((DirPage::from_iter([1, 2, 3].map(entry)), true)));
         directory.invalidate(&name(1));
         let found = [1, 3, 4].map(|number| directory.find(&name(number)));
         assert_eq!(found, [NameState::Unknown, present, NameState::Absent]);

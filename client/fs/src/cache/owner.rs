@@ -16,7 +16,7 @@ use mooseng_core::delegation::TenureStatus;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::rules::Facts;
-use mooseng_core::namespace::{AccessTime, Attr, Caller, DirEntry, Name, Op, Query};
+use mooseng_core::namespace::{AccessTime, Attr, Caller, DirPage, Name, Op, Query};
 use mooseng_core::sync::{Mutex, MutexGuard};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
@@ -214,7 +214,7 @@ impl Cache {
     }
 
     /// See [`CacheTable::take_walked`].
-    pub(crate) fn take_walked(&self, directory: InodeId) -> Option<Vec<DirEntry>> {
+    pub(crate) fn take_walked(&self, directory: InodeId) -> Option<DirPage> {
         self.lock().table_of(directory).take_walked(directory)
     }
 

@@ -158,7 +158,7 @@ impl CacheTable {
     }
 
     /// Notes that other groups have these inodes, so that lookups of their cached names need no request.
-    pub fn mark_elsewhere(&mut self, directory: InodeId, entries: &[&DirEntry]) {
+    pub fn mark_elsewhere(&mut self, directory: InodeId, entries: &[DirEntry<&[u8]>]) {
         let Some(index) = self.cached(directory).map(|cached| cached.index) else { return };
         self.edit(directory, index, |cached| {
             entries.iter().for_each(|entry| cached.directory().mark_elsewhere(entry.inode, entry.kind));

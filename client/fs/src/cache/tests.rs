@@ -10,8 +10,8 @@ use crate::Answered;
 use mooseng_core::class::FileClass;
 use mooseng_core::id::{GroupId, IdKind, InodeId, Slot};
 use mooseng_core::namespace::{
-    Access, AccessTime, Answer, Attr, AttrChange, Caller, DirEntry, FileKind, Name, Op, Outcome, Query,
-    Refusal, RenameMode, Target, XattrMode, XattrName,
+    Access, AccessTime, Answer, Attr, AttrChange, Caller, DirEntry, DirPage, FileKind, Name, Op, Outcome,
+    Query, Refusal, RenameMode, Target, XattrMode, XattrName,
 };
 use mooseng_core::time::{Instant, WallTime};
 use std::collections::BTreeSet;
@@ -407,7 +407,7 @@ fn cache_hits_check_the_callers_permissions() {
     assert_eq!(cached_for(&mut table, &other_user, &read), Some(Err(Refusal::AccessDenied)));
     assert_eq!(cached_for(&mut table, &owner, &read), Some(found(child)));
     let page = Query::ReadDir { directory: parent, cookie: 0, limit: 10 };
-    insert(&mut table, &page, Ok(Answer::Entries { entries: vec![], end: true }), &[parent]);
+    insert(&mut table, &page, Ok(Answer::Entries { entries: DirPage::default(), end: true }), &[parent]);
     assert_eq!(cached_for(&mut table, &other_user, &page), Some(Err(Refusal::AccessDenied)));
     // The directory's permissions are not cached, so only root gets a hit.
     let unknown = directory(50);
@@ -416,7 +416,7 @@ fn cache_hits_check_the_callers_permissions() {
     assert!(cached(&mut table, &lookup(unknown, "a")).is_some());
 }
 
-fn entries(cookies: std::ops::Range<u64>) -> Vec<DirEntry> {
+fn entries(cookies: std::ops::Range<u64>) -> DirPage {
     let entry = |cookie: u64| DirEntry {
         cookie,
         name: Name::new(cookie.to_string()).unwrap(),
@@ -502,7 +502,7 @@ fn attributes_piggybacked_on_a_listing_are_cached_if_leased() {
         attrs: [still, recalled, unleased].map(attr).to_vec(),
         ..granted(&[parent, still, recalled])
     };
-    let entries = Ok(Answer::Entries { entries: vec![], end: true });
+    let entries = Ok(Answer::Entries { entries: DirPage::default(), end: true });
     table.insert(ticket, &Caller::ROOT, &page, &answered(entries, 10), &all);
     let known = [still, recalled, unleased].map(|inode| cached_attr(&mut table, inode).is_some());
     assert_eq!(known, [true, false, false]);
@@ -564,7 +564,10 @@ fn a_new_inode_is_fully_cached() {
     assert_eq!(cached(&mut table, &lookup(parent, "d")), Some(found(created)));
     assert_eq!(cached(&mut table, &lookup(created, "x")), Some(Err(Refusal::NotFound)));
     let page = Query::ReadDir { directory: created, cookie: 0, limit: 5 };
-    assert_eq!(cached(&mut table, &page), Some(Ok(Answer::Entries { entries: vec![], end: true })));
+    assert_eq!(
+        cached(&mut table, &page),
+        Some(Ok(Answer::Entries { entries: DirPage::default(), end: true }))
+    );
     let parent_of = Query::Parent { directory: created };
     assert_eq!(cached(&mut table, &parent_of), Some(Ok(Answer::Parent(parent))));
     let names = Query::ListXattr { inode: created };
@@ -737,7 +740,7 @@ fn every_planted_bug_is_detected() {
 fn a_cached_listing_checks_permissions() {
     let (mut table, parent, _) = with_a_file();
     let page = Query::ReadDir { directory: parent, cookie: 0, limit: 10 };
-    insert(&mut table, &page, Ok(Answer::Entries { entries: vec![], end: true }), &[parent]);
+    insert(&mut table, &page, Ok(Answer::Entries { entries: DirPage::default(), end: true }), &[parent]);
     assert_eq!(cached_for(&mut table, &user(7), &page), Some(Err(Refusal::AccessDenied)));
 }
 

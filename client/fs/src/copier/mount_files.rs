@@ -197,7 +197,7 @@ impl Files for MountFiles<'_> {
                 Answer::Entries { entries, end } => (entries, end),
                 other => return Err(unexpected_reply(&other)),
             };
-            for entry in entries {
+            for entry in entries.owned() {
                 cookie = entry.cookie;
                 let is_directory = entry.kind == FileKind::Directory;
                 all.push(Entry { name: entry.name, number: entry.inode.raw(), is_directory });

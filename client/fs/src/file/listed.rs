@@ -2,7 +2,7 @@
 
 use mooseng_core::id::InodeId;
 use mooseng_core::limit;
-use mooseng_core::namespace::Name;
+use mooseng_core::namespace::{DirPage, FileKind, Name};
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -37,7 +37,9 @@ const ORDERS: [FileOrder; 3] = [FileOrder::Listing, FileOrder::Inode, FileOrder:
 struct Page {
     directory: InodeId,
     cookie: u64,
-    files: Vec<(InodeId, Name)>,
+    entries: DirPage,
+    /// The other entries do not count.
+    kind: FileKind,
     is_end: bool,
 }
 
@@ -67,11 +69,11 @@ impl ListedFiles {
         &mut self,
         directory: InodeId,
         cookie: u64,
-        files: impl Iterator<Item = (InodeId, Name)>,
+        entries: &DirPage,
         is_end: bool,
         now: Instant,
     ) -> Vec<InodeId> {
-        self.record(directory, cookie, files, is_end);
+        self.record(directory, cookie, entries, FileKind::Regular, is_end);
         if self.listings_left == 0 || now >= self.walks_until {
             return Vec::new();
         }
@@ -80,21 +82,21 @@ impl ListedFiles {
         self.request_from(first)
     }
 
-    /// Like [`Self::list`], without a prefetch.
+    /// Like [`Self::list`] for the entries of one kind, without a prefetch.
     pub(crate) fn record(
         &mut self,
         directory: InodeId,
         cookie: u64,
-        files: impl Iterator<Item = (InodeId, Name)>,
+        entries: &DirPage,
+        kind: FileKind,
         is_end: bool,
     ) {
         if self.files_in_pages.max(self.pages.len()) >= FILES_MAX {
             self.pages.clear();
             self.files_in_pages = 0;
         }
-        let files = Vec::from_iter(files);
-        self.files_in_pages += files.len();
-        self.pages.push(Page { directory, cookie, files, is_end });
+        self.files_in_pages += entries.len();
+        self.pages.push(Page { directory, cookie, entries: entries.clone(), kind, is_end });
     }
 
     /// If the last page ends a listing, returns its first file in the order of the last walk.
@@ -103,7 +105,7 @@ impl ListedFiles {
         std::mem::take(&mut self.pages).into_iter().fold(None, |_, page| self.link_page(page))
     }
 
-    fn link_page(&mut self, Page { directory, cookie, files, is_end }: Page) -> Option<InodeId> {
+    fn link_page(&mut self, Page { directory, cookie, entries, kind, is_end }: Page) -> Option<InodeId> {
         if self.directory.replace(directory) != Some(directory)
             || cookie == 0
             || self.files.len() >= FILES_MAX
@@ -114,7 +116,9 @@ impl ListedFiles {
             self.successors.clear();
         }
         let last = self.files.len().saturating_sub(1);
-        self.files.extend(files);
+        // In a volume, a query may wait for other regions, or fetch the file from them.
+        let local = entries.owned().filter(|entry| entry.kind == kind && entry.inode.volume().is_none());
+        self.files.extend(local.map(|entry| (entry.inode, entry.name)));
         self.link(FileOrder::Listing, last);
         if !is_end {
             return None;
@@ -201,17 +205,25 @@ impl ListedFiles {
 mod tests {
     use super::*;
     use crate::cache::tests::file;
+    use mooseng_core::namespace::DirEntry;
 
     const NOW: Instant = Instant::ZERO;
 
-    /// The even files come first, and the names descend.
-    fn listed() -> ListedFiles {
-        let page = |first: u64| {
-            (first..500).step_by(2).map(|at| (file(at), Name::new((999 - at).to_string()).unwrap()))
+    /// The names descend.
+    fn page_of(numbers: impl IntoIterator<Item = u64>) -> DirPage {
+        let entry = |number: u64| {
+            let name = Name::new((9_999 - number).to_string()).unwrap();
+            DirEntry { cookie: number, name, inode: file(number), kind: FileKind::Regular }
         };
+        numbers.into_iter().map(entry).collect()
+    }
+
+    /// The even files come first.
+    fn listed() -> ListedFiles {
+        let page = |first: u64| page_of((first..500).step_by(2));
         let mut listed = ListedFiles::default();
-        listed.list(InodeId::ROOT, 0, page(10), false, NOW);
-        listed.list(InodeId::ROOT, 7, page(11), true, NOW);
+        listed.list(InodeId::ROOT, 0, &page(10), false, NOW);
+        listed.list(InodeId::ROOT, 7, &page(11), true, NOW);
         listed
     }
 
@@ -235,10 +247,7 @@ mod tests {
             let mut listed = listed();
             listed.read(file(100), NOW);
             listed.read(file(102), NOW);
-            let list = |number: u64| {
-                let files = [(file(number), Name::new("only").unwrap())];
-                listed.list(InodeId::ROOT, 0, files.into_iter(), true, NOW + pause)
-            };
+            let list = |number| listed.list(InodeId::ROOT, 0, &page_of([number]), true, NOW + pause);
             assert_eq!((1_000..1_010).flat_map(list).count(), expected);
         }
     }

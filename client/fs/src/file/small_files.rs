@@ -17,7 +17,7 @@ use futures::future::Shared;
 use mooseng_core::cross_checksum::SliceDigest;
 use mooseng_core::env::timeout;
 use mooseng_core::id::{InodeId, SliceId};
-use mooseng_core::namespace::{Answer, DirEntry, FileKind};
+use mooseng_core::namespace::{Answer, DirPage};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::convert::FailureDomain;
@@ -114,16 +114,12 @@ impl SmallFiles {
 
 impl OpenFileSet {
     /// Records the regular files of a listing after `cookie`.
-    pub(crate) fn on_listed(&self, directory: InodeId, cookie: u64, entries: &[DirEntry], is_end: bool) {
-        // In a volume, the query of a map may fetch the file from another region.
-        let local =
-            entries.iter().filter(|entry| entry.kind == FileKind::Regular && entry.inode.volume().is_none());
-        let local = local.map(|entry| (entry.inode, entry.name.clone()));
+    pub(crate) fn on_listed(&self, directory: InodeId, cookie: u64, entries: &DirPage, is_end: bool) {
         let now = self.mount.env.clock().now();
         if self.mount.env.buggify("a listing counts as part of a walk") {
             self.mount.small_files.lock().listed.continue_walk(now);
         }
-        let next = self.mount.small_files.lock().listed.list(directory, cookie, local, is_end, now);
+        let next = self.mount.small_files.lock().listed.list(directory, cookie, entries, is_end, now);
         self.mount.start_prefetch(&next);
     }
 

@@ -153,8 +153,8 @@ impl Mount {
                 }
                 ListStep::Entries(mut batch) => {
                     batch.truncate(entries_max.saturating_sub(listed.len()).max(1));
-                    listed.extend(batch);
-                    return Ok(listed);
+                    batch.splice(..0, listed);
+                    return Ok(batch);
                 }
                 ListStep::Fetch { cookie } => cookie,
             };

@@ -9,8 +9,7 @@
 
 use bytes::Bytes;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{DirEntry, FileKind};
-use std::collections::VecDeque;
+use mooseng_core::namespace::{DirEntry, DirPage, FileKind};
 
 const AFTER_SELF: u64 = 1;
 const AFTER_PARENT: u64 = 2;
@@ -57,7 +56,7 @@ pub(super) struct Listing {
     directory: InodeId,
     /// The cookie that the next of `entries` follows.
     at: u64,
-    entries: VecDeque<DirEntry>,
+    entries: DirPage,
     /// Nothing follows `entries`.
     end: bool,
 }
@@ -73,7 +72,7 @@ pub(super) enum ListStep {
 
 impl Listing {
     pub(super) fn new(directory: InodeId) -> Self {
-        Self { directory, at: 0, entries: VecDeque::new(), end: false }
+        Self { directory, at: 0, entries: DirPage::default(), end: false }
     }
 
     /// Returns up to `entries_max` entries after `offset`. An empty result marks the end.
@@ -85,22 +84,23 @@ impl Listing {
             let due = dots.into_iter().filter(|(after, _)| *after > offset);
             return ListStep::Entries(due.map(|(after, name)| self.dot(after, name)).collect());
         };
-        while self.at != cookie
-            && let Some(passed) = self.entries.pop_front()
-        {
-            self.at = passed.cookie;
+        if self.at != cookie && self.entries.iter().any(|entry| entry.cookie == cookie) {
+            self.entries = self.entries.after(cookie);
+            self.at = cookie;
         }
         if self.at == cookie && (self.end || !self.entries.is_empty()) {
-            return ListStep::Entries(self.entries.iter().take(entries_max).map(list_entry).collect());
+            let mut batch = Vec::with_capacity(entries_max.min(self.entries.len()));
+            batch.extend(self.entries.owned().take(entries_max).map(list_entry));
+            return ListStep::Entries(batch);
         }
         ListStep::Fetch { cookie }
     }
 
     /// Stores the page fetched for `cookie`.
-    pub(super) fn set_page(&mut self, cookie: u64, entries: Vec<DirEntry>, end: bool) {
+    pub(super) fn set_page(&mut self, cookie: u64, entries: DirPage, end: bool) {
         // Treat an empty page as the last one; otherwise it would be fetched forever.
         let end = end || entries.is_empty();
-        *self = Self { directory: self.directory, at: cookie, entries: entries.into(), end };
+        *self = Self { directory: self.directory, at: cookie, entries, end };
     }
 
     /// `..` has the directory's own number until the parent's is known.
@@ -109,10 +109,10 @@ impl Listing {
     }
 }
 
-fn list_entry(entry: &DirEntry) -> ListEntry {
+fn list_entry(entry: DirEntry) -> ListEntry {
     ListEntry {
         offset: offset_after(entry.cookie),
-        name: entry.name.clone().into_bytes(),
+        name: entry.name.into_bytes(),
         inode: entry.inode,
         kind: entry.kind,
     }
@@ -127,7 +127,7 @@ mod tests {
     const COOKIES: [u64; 5] = [1, 2, 7, 1 << 40, u64::MAX >> 1];
 
     /// A fake service with two entries per page.
-    fn page(cookie: u64) -> (Vec<DirEntry>, bool) {
+    fn page(cookie: u64) -> (DirPage, bool) {
         let inode = InodeId::new(0, IdKind::File, Slot::default(), 9).unwrap();
         let entry = |cookie: u64| DirEntry {
             cookie,
@@ -183,7 +183,7 @@ mod tests {
     fn a_page_without_entries_is_the_end() {
         let mut listing = Listing::new(InodeId::ROOT);
         assert_eq!(listing.step(AFTER_PARENT, 9), ListStep::Fetch { cookie: 0 });
-        listing.set_page(0, Vec::new(), false);
+        listing.set_page(0, DirPage::default(), false);
         assert_eq!(listing.step(AFTER_PARENT, 9), ListStep::Entries(Vec::new()));
     }
 }

@@ -6,7 +6,7 @@ use crate::Answered;
 use crate::file::ListedFiles;
 use mooseng_core::env::timeout;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, Caller, DirEntry, FileKind, Query};
+use mooseng_core::namespace::{Answer, Caller, DirPage, FileKind, Query};
 use mooseng_core::probe;
 use mooseng_core::sync::Mutex;
 use mooseng_core::time::Instant;
@@ -36,13 +36,7 @@ impl TreeWalks {
     /// Records a page. Returns the siblings of its directory that a walk reaches next.
     fn on_listed(&self, page: &ListedPage<'_>, now: Instant) -> Vec<InodeId> {
         let WalkState { subdirectories, walks_until } = &mut *self.0.lock();
-        // In a volume, a query may wait for other regions.
-        let local = page
-            .entries
-            .iter()
-            .filter(|entry| entry.kind == FileKind::Directory && entry.inode.volume().is_none())
-            .map(|entry| (entry.inode, entry.name.clone()));
-        subdirectories.record(page.directory, page.cookie, local, page.is_end);
+        subdirectories.record(page.directory, page.cookie, page.entries, FileKind::Directory, page.is_end);
         let is_walking = now < std::mem::replace(walks_until, now + WALK_PAUSE_MAX);
         if is_walking && page.cookie == 0 { subdirectories.read(page.directory, now) } else { Vec::new() }
     }
@@ -52,7 +46,7 @@ impl TreeWalks {
 pub(super) struct ListedPage<'a> {
     pub(super) directory: InodeId,
     pub(super) cookie: u64,
-    pub(super) entries: &'a [DirEntry],
+    pub(super) entries: &'a DirPage,
     pub(super) is_end: bool,
     /// The program looks up names, and does not list them.
     pub(super) by_lookups: bool,

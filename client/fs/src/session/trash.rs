@@ -70,7 +70,7 @@ impl Session {
                 while let Some(cookie) = next {
                     let query = Query::ReadDir { directory: parent, cookie, limit: PAGE_ENTRIES };
                     let (entries, end) = match self.unfiltered_trash_page(&query).await?.outcome {
-                        Ok(Answer::Entries { entries, end }) => (entries, end),
+                        Ok(Answer::Entries { entries, end }) => (entries.to_vec(), end),
                         Ok(_) | Err(Refusal::NotFound | Refusal::Stale) => break,
                         Err(refusal) => return Ok(Err(refusal)),
                     };
@@ -100,7 +100,7 @@ impl Session {
                 PurgeStep::List { directory, after } => {
                     let query = Query::ReadDir { directory, cookie: after, limit: PAGE_ENTRIES };
                     let (mut entries, end) = match self.unfiltered_trash_page(&query).await?.outcome {
-                        Ok(Answer::Entries { entries, end }) => (entries, end),
+                        Ok(Answer::Entries { entries, end }) => (entries.to_vec(), end),
                         Err(Refusal::Stale) if directory != top => continue,
                         other => return Ok(other.and(Err(Refusal::Invalid))),
                     };

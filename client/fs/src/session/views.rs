@@ -7,7 +7,7 @@ use futures::future::try_join_all;
 use mooseng_core::capability::Tagged;
 use mooseng_core::history::{Snapshot, SnapshotNumber, View};
 use mooseng_core::id::{GroupId, InodeId};
-use mooseng_core::namespace::{Access, Answer, Attr, Caller, DirEntry, Name, Query, Refusal};
+use mooseng_core::namespace::{Access, Answer, Attr, Caller, DirEntry, DirPage, Name, Query, Refusal};
 use mooseng_core::probe;
 use mooseng_core::time::WallTime;
 use mooseng_net::convert::{self, put_group, write_caller};
@@ -116,7 +116,7 @@ impl Session {
         };
         match answered.outcome {
             Ok(Answer::Entries { entries, end }) => {
-                Ok(Ok(ViewPage { entries: entries.into_iter().map(with_attr).collect(), end }))
+                Ok(Ok(ViewPage { entries: entries.owned().map(with_attr).collect(), end }))
             }
             Ok(_) => Err(malformed("a listing has no entries")),
             Err(refusal) => Ok(Err(refusal)),
@@ -266,7 +266,7 @@ impl Viewer<'_> {
     /// Adds the attributes of all entries whose inodes the view has.
     async fn fetch_attrs(
         self,
-        entries: &[DirEntry],
+        entries: &DirPage,
         attrs: &mut BTreeMap<InodeId, Attr>,
     ) -> Result<(), ClientError> {
         let mut by_group: BTreeMap<GroupId, Vec<InodeId>> = BTreeMap::new();

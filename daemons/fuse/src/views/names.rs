@@ -256,7 +256,7 @@ async fn list(
             let Answer::Entries { entries, .. } = mount.query_view(&caller, view, &query).await? else {
                 return Err(unexpected_answer());
             };
-            for entry in entries {
+            for entry in entries.owned() {
                 let name = entry.name.into_bytes();
                 listed.push(Listed {
                     cookie: entry.cookie,

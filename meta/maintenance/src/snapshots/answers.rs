@@ -96,7 +96,7 @@ impl PastReader<'_> {
         let next = if end { None } else { entries.last().map(|entry| entry.cookie) };
         self.visits += if end { entries.len() } else { ENTRIES_MAX as usize };
         entries.retain(|entry| entry.inode != InodeId::UNUSED);
-        Ok((entries, next))
+        Ok((entries.to_vec(), next))
     }
 
     fn entries(&mut self, listing: &Listing) -> Result<PastAnswer, Refusal> {

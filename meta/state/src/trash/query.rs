@@ -175,7 +175,7 @@ impl Listing<'_> {
             let name = Name::new("-")?;
             entries.push(DirEntry { cookie: last, name, inode: InodeId::UNUSED, kind: FileKind::Regular });
         }
-        Ok(Answer::Entries { entries, end })
+        Ok(Answer::Entries { entries: entries.into_iter().collect(), end })
     }
 
     fn entry(&self, cookie: u64, removed: &RemovedName) -> Result<DirEntry> {

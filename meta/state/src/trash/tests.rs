@@ -103,7 +103,7 @@ impl Group {
         let listing = query(&self.state, &user(uid), &Query::ReadDir { directory, cookie: 0, limit: 100 });
         let Ok(Answer::Entries { entries, end: true }) = listing else { panic!("{listing:?}") };
         Vec::from_iter(entries.iter().map(|entry| {
-            let text = String::from_utf8(entry.name.as_bytes().to_vec()).unwrap();
+            let text = String::from_utf8(entry.name.to_vec()).unwrap();
             assert_eq!(self.lookup(uid, directory, &text), Ok(entry.inode));
             text
         }))
@@ -192,6 +192,19 @@ fn each_removed_name_shows_apart_and_has_its_own_time() {
 }
 
 #[test]
+fn a_record_that_is_not_due_holds_back_none_with_a_much_shorter_life() {
+    let (mut group, inode) = Group::new();
+    group.run(Op::Link { inode, parent: ROOT, name: name("other") });
+    group.run(unlink(ROOT, "file"));
+    group.second += DAY;
+    group.run(Op::SetRetention { directory: ROOT, retention: Retention(60) });
+    group.run(unlink(ROOT, "other"));
+    let is_later = |item: &TrashItem| item.expiry > WallTime(group.second * SECOND);
+    let mut due = group.state.trash.trash_until(WallTime(i64::MAX), is_later);
+    assert!(due.any(|item| matches!(item.record, super::TrashKey::Name { .. })));
+}
+
+#[test]
 fn a_purge_spares_an_open_file() {
     let (mut group, inode) = Group::new();
     group.run(unlink(ROOT, "file"));
@@ -254,8 +267,11 @@ fn a_page_ends_although_it_has_nothing_to_show() {
     }
     let page = |cookie| query(&state, &user(1), &Query::ReadDir { directory: ROOT, cookie, limit: 10 });
     let Ok(Answer::Entries { entries, end: false }) = page(0) else { panic!("{:?}", page(0)) };
-    assert_eq!(entries[0].inode, InodeId::UNUSED);
-    assert_eq!(page(entries[0].cookie), Ok(Answer::Entries { entries: Vec::new(), end: true }));
+    assert_eq!(entries.to_vec()[0].inode, InodeId::UNUSED);
+    assert_eq!(
+        page(entries.to_vec()[0].cookie),
+        Ok(Answer::Entries { entries: Default::default(), end: true })
+    );
 }
 
 #[test]

@@ -181,7 +181,7 @@ impl<'a> Past<'a> {
         let mut skipped = 0;
         for (cookie, entry) in self.entries_from(after.saturating_add(1)) {
             if entries.len() == limit {
-                return Ok(Answer::Entries { entries, end: false });
+                return Ok(Answer::Entries { entries: entries.into_iter().collect(), end: false });
             }
             if let Some(entry) = entry {
                 let name = Name::new(entry.name().to_vec())?;
@@ -192,10 +192,10 @@ impl<'a> Past<'a> {
                 probe!("a listing of a snapshot skips many newer names");
                 let name = Name::new(b"-".to_vec())?;
                 entries.push(DirEntry { cookie, name, inode: InodeId::UNUSED, kind: FileKind::Regular });
-                return Ok(Answer::Entries { entries, end: false });
+                return Ok(Answer::Entries { entries: entries.into_iter().collect(), end: false });
             }
         }
-        Ok(Answer::Entries { entries, end: true })
+        Ok(Answer::Entries { entries: entries.into_iter().collect(), end: true })
     }
 
     /// The extents of the range's first pieces, and where those end.

@@ -126,7 +126,8 @@ fn a_page_skips_a_bounded_number_of_newer_names() {
         let Ok(Answer::Entries { entries, end }) = query(&state, FIRST, &Caller::ROOT, &list) else {
             panic!()
         };
-        (entries[0].inode, entries[0].cookie, end)
+        let first = entries.iter().next().unwrap();
+        (first.inode, first.cookie, end)
     };
     let (inode, cookie, end) = page(0);
     assert_eq!((inode, end), (InodeId::UNUSED, false));

@@ -46,7 +46,7 @@ impl Client {
             let outcome = self.query(Query::ReadDir { directory, cookie, limit: PAGE }).await;
             let Ok(Answer::Entries { entries, end }) = outcome else { panic!("no listing: {outcome:?}") };
             cookie = entries.last().map_or(cookie, |entry| entry.cookie);
-            for entry in entries {
+            for entry in entries.owned() {
                 let name = String::from_utf8(entry.name.as_bytes().to_vec()).expect("names are UTF-8");
                 assert_eq!(all.insert(name.clone(), entry.inode), None, "{name} is listed twice");
             }

@@ -275,6 +275,7 @@ impl Driver {
                     Ok(_),
                 ) => {
                     let all = listing(state, *directory, *cookie);
+                    let entries = entries.to_vec();
                     let is_page =
                         if end { all == entries } else { !entries.is_empty() && all.starts_with(&entries) };
                     ensure!(

@@ -59,7 +59,7 @@ impl Listings {
             return Ok(());
         };
         if lines.is_empty()
-            && let Some(missing) = listing.always_present.iter().find(|name| !listing.listed.contains(name))
+            && let Some(missing) = listing.always_present.iter().find(|name| !listing.listed.contains(*name))
         {
             return Err(Expected::Reply(format!("{missing:?}, which existed throughout the listing")));
         }

@@ -147,7 +147,7 @@ impl OpGenerator {
                 Ok(Answer::Attr(attr))
             }
             Ok(Answer::Entries { entries, end }) if !entries.is_empty() => {
-                Ok(Answer::Entries { entries: entries[1..].to_vec(), end: *end })
+                Ok(Answer::Entries { entries: entries.iter().skip(1).collect(), end: *end })
             }
             Ok(Answer::Map { attr, extents, slices, end }) if !extents.is_empty() => {
                 let (attr, extents, slices) = (*attr, extents[1..].to_vec(), slices.clone());

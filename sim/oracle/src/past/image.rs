@@ -113,7 +113,7 @@ impl Node {
                 if !end {
                     left.push(listing(inode, entries.last().expect("only the last page is empty").cookie));
                 }
-                self.entries.extend(entries.into_iter().map(|entry| (entry.name, entry.inode)));
+                self.entries.extend(entries.owned().map(|entry| (entry.name, entry.inode)));
             }
             (Query::Map { offset, .. }, Answer::Map { extents, end, .. }) => {
                 if end < self.attr.size {

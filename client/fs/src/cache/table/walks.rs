@@ -4,7 +4,7 @@ use super::CacheTable;
 use crate::cache::directory::{CachedDir, NameState};
 use mooseng_core::delegation::BATCH_DIRECTORIES_MAX;
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{Access, Answer, Caller, DirEntry, Op, Outcome, Query};
+use mooseng_core::namespace::{Access, Answer, Caller, DirPage, Op, Outcome, Query};
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
 use std::time::Duration;
@@ -55,7 +55,7 @@ impl CacheTable {
     }
 
     /// The entries of a directory, once, if lookups have listed them all.
-    pub(crate) fn take_walked(&mut self, directory: InodeId) -> Option<Vec<DirEntry>> {
+    pub(crate) fn take_walked(&mut self, directory: InodeId) -> Option<DirPage> {
         self.slots.get_mut(&directory)?.cached.directory.as_mut()?.take_walked()
     }
 
@@ -78,7 +78,9 @@ impl CacheTable {
     /// Is it the first unlink of a program that empties a directory?
     pub(super) fn begins_removals(&self, op: &Op) -> bool {
         let Op::Unlink { parent, name, .. } = op else { return false };
-        self.names(*parent).and_then(CachedDir::first_listed).is_some_and(|(first, _)| first == name)
+        self.names(*parent)
+            .and_then(CachedDir::first_listed)
+            .is_some_and(|(first, _)| first == name.as_bytes())
     }
 
     /// If a program has begun to empty the directory, asks for what its rmdir and the next removals need. That batch

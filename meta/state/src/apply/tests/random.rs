@@ -168,7 +168,7 @@ fn a_listing_returns_unchanged_entries_exactly_once() {
                 query(&shard.state, &Caller::ROOT, &Query::ReadDir { directory: parent, cookie, limit });
             let Ok(Answer::Entries { entries, end }) = page else { panic!("expected a page: {page:?}") };
             cookie = entries.last().map_or(cookie, |entry| entry.cookie);
-            seen.extend(entries.into_iter().map(|entry| entry.name));
+            seen.extend(entries.owned().map(|entry| entry.name));
             if end {
                 break;
             }

@@ -275,7 +275,7 @@ pub(super) fn names(shard: &Shard, path: &str) -> Vec<String> {
             panic!("expected a page of {path}: {page:?}")
         };
         assert!(entries.len() == 2 || end, "only the last page is short");
-        for entry in entries {
+        for entry in entries.owned() {
             assert!(entry.cookie > cookie, "cookies ascend");
             cookie = entry.cookie;
             names.push(String::from_utf8(entry.name.as_bytes().to_vec()).unwrap());

@@ -23,6 +23,7 @@ fn read_at(region: &Region, number: u32) -> Vec<u8> {
     let ask = |query| undo::query(&region.state, SnapshotNumber(number), &Caller::ROOT, &query).unwrap();
     let listing = ask(Query::ReadDir { directory: root(), cookie: 0, limit: 9 });
     let Answer::Entries { entries, .. } = listing else { panic!("no listing") };
+    let entries = entries.to_vec();
     assert_eq!(Vec::from_iter(entries.iter().map(|entry| &entry.name)), [&name("f")]);
     let mut bytes = Vec::new();
     let mut offset = 0;

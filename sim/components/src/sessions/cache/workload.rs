@@ -120,7 +120,8 @@ impl Workload {
 /// All entries after a cookie.
 pub(super) fn listing(state: &State, directory: InodeId, cookie: u64) -> Vec<DirEntry> {
     let page = query(state, &Caller::ROOT, &Query::ReadDir { directory, cookie, limit: 9 });
-    let Ok(Answer::Entries { mut entries, end }) = page else { return Vec::new() };
+    let Ok(Answer::Entries { entries, end }) = page else { return Vec::new() };
+    let mut entries = entries.to_vec();
     if !end {
         entries.extend(listing(state, directory, entries[entries.len() - 1].cookie));
     }
