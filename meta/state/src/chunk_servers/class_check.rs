@@ -87,6 +87,9 @@ fn check_in_pool(
             ),
         });
     }
+    if total == 0 {
+        return Err(format!("{class} needs chunk servers, but there are none yet; add servers"));
+    }
     if parts > total {
         return Err(format!(
             "{class} has {parts} parts on separate servers, but there are {total} chunk servers; \
