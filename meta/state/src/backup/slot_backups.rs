@@ -84,13 +84,6 @@ impl State {
         }
     }
 
-    /// Did a held slice lose its last extent after a barrier of the newest backup? A call for a barrier may arrive twice,
-    /// so the backup's own image may have such slices. It holds them from the first barrier on.
-    pub fn is_held_for_newest(&self, slice: SliceId) -> bool {
-        let held = self.data.held().get(&slice);
-        held.is_some_and(|held| held.released == self.backups.index_after_backups(slice))
-    }
-
     /// Does the backup hold every slice that this state refers to?
     pub fn is_held_by(&self, backup: u64) -> bool {
         let mut counters = self.data.slice_counters().iter();

@@ -22,6 +22,12 @@ impl Data {
         self.held.get(&slice).is_some()
     }
 
+    /// Did it lose its last extent after a barrier of the newest backup? A call for a barrier may arrive twice, so the
+    /// backup's own image may have such slices.
+    pub fn is_held_for_newest(&self, backups: &Backups, slice: SliceId) -> bool {
+        self.held.get(&slice).is_some_and(|held| held.released == backups.index_after_backups(slice))
+    }
+
     pub fn held_count(&self) -> usize {
         self.held.len()
     }

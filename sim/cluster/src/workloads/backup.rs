@@ -323,7 +323,7 @@ impl BackupRun<'_, '_> {
     fn check_held(&mut self) -> Result<(), Failure> {
         let needs = |backup: &State, slice| {
             matches!(backup.slice_state(slice), SliceState::Live | SliceState::Pending(_))
-                && (!backup.data.is_held(slice) || backup.is_held_for_newest(slice))
+                && (!backup.data.is_held(slice) || backup.data.is_held_for_newest(&backup.backups, slice))
         };
         self.eventually(|run| {
             let states = run.states()?;
