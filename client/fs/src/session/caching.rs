@@ -445,8 +445,8 @@ impl SessionShared {
                 history.server = None;
                 history.timeouts += u32::from(matches!(miss, Miss::Silent | Miss::StaleConnection));
                 self.offer_relay(&server, &miss);
-                // Polls are cheap and sent one at a time, so they do not use the retry budget.
                 let is_redirected = matches!(miss, Miss::NotLeader(Some(_)));
+                // Polls are cheap and sent one at a time, so they do not use the retry budget.
                 let wait = self.reroute(group, |link, rng| link.route.miss(&server, miss, rng));
                 // A first poll often asks a follower, and the group grants no lease before it has answered one.
                 let wait = if is_redirected && wait.is_zero() { wait } else { wait.max(POLL_PAUSE) };
