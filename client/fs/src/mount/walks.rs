@@ -36,7 +36,9 @@ impl TreeWalks {
     /// Records a page. Returns the siblings of its directory that a walk reaches next.
     fn on_listed(&self, page: &ListedPage<'_>, now: Instant) -> Vec<InodeId> {
         let WalkState { subdirectories, walks_until } = &mut *self.0.lock();
-        subdirectories.record(page.directory, page.cookie, page.entries, FileKind::Directory, page.is_end);
+        // Many files must not push them out.
+        let entries = page.entries.iter().filter(|entry| entry.kind == FileKind::Directory).collect();
+        subdirectories.record(page.directory, page.cookie, &entries, FileKind::Directory, page.is_end);
         let is_walking = now < std::mem::replace(walks_until, now + WALK_PAUSE_MAX);
         if is_walking && page.cookie == 0 { subdirectories.read(page.directory, now) } else { Vec::new() }
     }
