@@ -6,17 +6,13 @@
 //! ```
 
 use super::{FileKind, NAME_BYTES_MAX, Name};
+use crate::codec::Field;
 use crate::id::InodeId;
 use bytes::Bytes;
 use std::borrow::Borrow;
 use std::fmt;
 
 const HEADER_BYTES: usize = 18;
-/// By their bytes in a page.
-const KINDS: [FileKind; 7] = {
-    use FileKind::{BlockDevice, CharDevice, Directory, Fifo, Regular, Socket, Symlink};
-    [Regular, Directory, Symlink, Fifo, Socket, CharDevice, BlockDevice]
-};
 
 /// A directory entry. `cookie` resumes the listing after it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,7 +41,8 @@ fn take_entry<'a>(bytes: &mut &'a [u8]) -> Option<DirEntry<&'a [u8]>> {
     let (name, rest) = rest.split_at_checked(length.into())?;
     *bytes = rest;
     let inode = InodeId::from_raw(u64::from_le_bytes(*inode))?;
-    Some(DirEntry { cookie: u64::from_le_bytes(*cookie), name, inode, kind: *KINDS.get(usize::from(kind))? })
+    let kind = FileKind::from_bytes(&[kind]).ok()?;
+    Some(DirEntry { cookie: u64::from_le_bytes(*cookie), name, inode, kind })
 }
 
 impl DirPage {
@@ -72,10 +69,10 @@ impl DirPage {
             if bytes.len() + HEADER_BYTES + name.len() > bytes_max {
                 break;
             }
-            let kind = KINDS.iter().position(|other| *other == kind).expect("every kind has a byte");
             bytes.extend_from_slice(&cookie.to_le_bytes());
             bytes.extend_from_slice(&inode.raw().to_le_bytes());
-            bytes.extend_from_slice(&[kind as u8, name.len().try_into().expect("a name is short")]);
+            kind.write(&mut bytes);
+            bytes.push(name.len().try_into().expect("a name is short"));
             bytes.extend_from_slice(name);
             page.count += 1;
             page.last_bytes = HEADER_BYTES + name.len();
@@ -154,7 +151,8 @@ mod tests {
             let name = Name::new("n".repeat(cookie as usize)).unwrap();
             DirEntry { cookie, name, inode: InodeId::ROOT, kind }
         };
-        [1, 2, 4, 8, 16, 32, 255].into_iter().zip(KINDS).map(entry).collect()
+        let kinds = (1..=7).map(|tag| FileKind::from_bytes(&[tag]).unwrap());
+        [1, 2, 4, 8, 16, 32, 255].into_iter().zip(kinds).map(entry).collect()
     }
 
     #[test]
@@ -172,9 +170,9 @@ mod tests {
     #[test]
     fn malformed_bytes_are_refused() {
         let page = DirPage::from_iter(entries().into_iter().take(1));
-        assert_eq!(page.bytes()[..], *b"\x01\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\x01\0\x01n");
+        assert_eq!(page.bytes()[..], *b"\x01\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\x01\x01\x01n");
         assert!((1..page.bytes().len()).all(|length| DirPage::decode(&page.bytes()[..length]).is_none()));
-        for (offset, byte) in [(8, 0), (16, 7), (17, 0), (17, 2), (18, b'/'), (18, b'.'), (18, 0)] {
+        for (offset, byte) in [(8, 0), (16, 0), (16, 8), (17, 0), (17, 2), (18, b'/'), (18, b'.'), (18, 0)] {
             let mut bytes = page.bytes().to_vec();
             bytes[offset] = byte;
             assert_eq!(DirPage::decode(&bytes), None, "{byte} at {offset}");

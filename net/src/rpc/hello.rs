@@ -12,9 +12,9 @@ use mooseng_core::time::WallTime;
 use prost::Message;
 
 /// The newest protocol version that this build supports.
-pub const VERSION_NEWEST: u32 = 17;
+pub const VERSION_NEWEST: u32 = 18;
 /// The oldest protocol version that this build supports.
-pub const VERSION_OLDEST: u32 = 17;
+pub const VERSION_OLDEST: u32 = 18;
 
 /// An inclusive range of supported protocol versions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
