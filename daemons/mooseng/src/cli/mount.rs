@@ -194,9 +194,7 @@ fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<()> {
         return background::start(std::env::args_os().skip(2));
     }
     let log_file = request.log_file.as_deref().map(|path| LogFile::create(path, place.path())).transpose()?;
-    // SIGTERM instead of SIGKILL, so that the process unmounts first.
-    exit_with_parent(matches, Signal::TERM)?;
-    raise_open_files_limit();
+    prepare_process(matches)?;
     run_main(async {
         let reloader = Reloader::new(&request.settings, |settings| {
             MountRequest::check(settings.clone(), None).map(drop)
@@ -243,6 +241,15 @@ fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<()> {
         finished?;
         served.inspect(|()| stderr::log(format_args!("{} is unmounted", place.path().display())))
     })
+}
+
+fn prepare_process(matches: &ArgMatches) -> Result<()> {
+    // SIGTERM instead of SIGKILL, so that the process unmounts first.
+    exit_with_parent(matches, Signal::TERM)?;
+    raise_open_files_limit();
+    // The first use of a huge page waits for 2 MiB of zeros. That took a quarter of a cold listing's time.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+    Ok(())
 }
 
 /// With `bg`, the command that waits for this process returns if the cluster does not answer soon.
