@@ -3,6 +3,7 @@
 
 # A test fails if it has to leave out a case.
 export MOOSENG_TESTS=all
+BUF=$CACHE/buf/node_modules/.bin/buf
 PJDFSTEST_VERSION=0.2.2
 PJDFSTEST=$CACHE/source/target/tools/pjdfstest-$PJDFSTEST_VERSION
 
@@ -22,6 +23,12 @@ build() {
 define console_tools 20 packages
 console_tools() {
     daemons/tests/console/install "$CACHE/console-tools"
+}
+
+# `console_tools` installs npm.
+define buf 10 console_tools
+buf() {
+    npm install --silent --no-audit --no-save --ignore-scripts --prefix "$CACHE/buf" @bufbuild/buf@1.76.0
 }
 
 # Runs tests that `build` has built. Fails if the arguments select none.
