@@ -3,7 +3,7 @@
 
 # A test fails if it has to leave out a case.
 export MOOSENG_TESTS=all
-BUF=$CACHE/buf/node_modules/.bin/buf
+export BUF=$CACHE/buf/node_modules/.bin/buf
 PJDFSTEST_VERSION=0.2.2
 PJDFSTEST=$CACHE/source/target/tools/pjdfstest-$PJDFSTEST_VERSION
 
