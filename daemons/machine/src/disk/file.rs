@@ -161,13 +161,20 @@ impl RealFile {
     /// Loads a range into the page cache, unless its end is there. Otherwise `sendfile` would wait for the disk in the
     /// middle of a frame: that holds up the connection, and looks like a slow network. The send reports any error.
     async fn prefetch(&self, offset: u64, len: u64) {
-        let Some(last) = len.checked_sub(1).map(|rest| offset + rest) else { return };
-        let flags = ReadWriteFlags::NOWAIT;
-        let cached = rustix::io::preadv2(&*self.0.file, &mut [IoSliceMut::new(&mut [0])], last, flags);
-        if cached == Err(rustix::io::Errno::AGAIN) {
+        // The probe starts to read what it misses. So it covers all of a short range, which then takes one read of the disk.
+        let probed = if len <= CACHED_READ_BYTES_MAX as u64 { len } else { 1 };
+        let start = offset + len - probed;
+        let mut bytes = vec![0; probed as usize];
+        let cached = rustix::io::preadv2(
+            &*self.0.file,
+            &mut [IoSliceMut::new(&mut bytes)],
+            start,
+            ReadWriteFlags::NOWAIT,
+        );
+        if cached == Err(rustix::io::Errno::AGAIN) || cached.is_ok_and(|read| read < bytes.len()) {
             let load = move |handle: &Arc<FileInner>| {
                 let _ = fadvise(&*handle.file, offset, NonZero::new(len), Advice::WillNeed);
-                handle.read_at(last, 1)
+                handle.read_at(start, probed as usize)
             };
             let _ = self.run(load).await;
         }
