@@ -278,7 +278,9 @@ impl CachedDir {
 
     /// Returns whether a listing ahead would be the first one. `by_lookups`: it counts as that of lookups.
     pub(super) fn begin_ahead(&mut self, by_lookups: bool) -> bool {
-        let is_first = !self.was_listed && !self.names_complete;
+        // Of a directory that this mount has filled, it knows the names but not their order.
+        let is_known = if by_lookups { self.names_complete } else { self.listing_complete };
+        let is_first = !self.was_listed && !is_known;
         self.is_walked |= is_first && by_lookups;
         is_first
     }
