@@ -47,7 +47,7 @@ pub(super) fn pgbench(site: &mut Site) -> Result<Box<dyn Benchmark>> {
 
 impl Benchmark for Pgbench {
     fn round(&mut self, site: &mut Site) -> Result<Vec<Figure>> {
-        let each = site.sizes.files;
+        let each = site.sizes.files.div_ceil(CLIENTS);
         let arguments = format!("--no-vacuum --jobs=2 --client={CLIENTS} --transactions={each}");
         let report = site.host.run(self.postgres.client("pgbench")?.args(arguments.split(' ')))?;
         self.transactions += CLIENTS * each;
