@@ -10,6 +10,7 @@ pub(super) use source::diagnostics;
 use super::client::{parse_subcommand, run_client, run_without_credential};
 use super::failure::{CliError, Result};
 use super::output::{count, escaped, print_line};
+use super::version::BUILD;
 use clap::{ArgMatches, Args};
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -65,8 +66,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<()> {
     })?;
     let names = if report.has_file_names { "no key, but file names" } else { "no key and no file name" };
     let missing = String::from_iter(report.missing.iter().map(|line| format!("missing: {line}\n")));
-    let version = env!("CARGO_PKG_VERSION");
-    let summary = format!("A report of mooseng {version}, taken at {}. It has {names}.\n{missing}", utc(now));
+    let summary = format!("A report of mooseng {BUILD}, taken at {}. It has {names}.\n{missing}", utc(now));
     report.texts.insert("README.txt".to_owned(), summary);
     report.write(file, now).inspect_err(|_| drop(fs::remove_file(&path))).map_err(failed)?;
     let files = count(report.texts.len() as u64, "file");

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::sync::LazyLock;
 
+pub(super) const BUILD: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("MOOSENG_COMMIT"), ")");
 /// Begins a line of `--version`. It must never change.
 const LEVELS: &str = "format levels ";
 
@@ -13,7 +14,7 @@ const LEVELS: &str = "format levels ";
 pub(super) fn version() -> &'static str {
     static VERSION: LazyLock<String> = LazyLock::new(|| {
         let LevelRange { oldest, newest } = own_levels();
-        format!("{}\n{LEVELS}{oldest} to {newest}", env!("CARGO_PKG_VERSION"))
+        format!("{BUILD}\n{LEVELS}{oldest} to {newest}")
     });
     &VERSION
 }

@@ -3,6 +3,7 @@
 //! The logs are those of all MooseNG processes on the computer. So they show why one has crashed or does not start.
 
 use crate::cli::process::host_name;
+use crate::cli::version::BUILD;
 use crate::cli::{credential, host};
 use crate::settings::{RoleSettings, Section};
 use futures::FutureExt;
@@ -51,8 +52,7 @@ pub(in crate::cli) fn diagnostics(
     let values =
         section.keys.iter().filter_map(|key| Some((key.name.to_owned(), settings.text(key.name)?.into())));
     let table = Table::from_iter([(section.name.to_owned(), Value::Table(values.collect()))]);
-    let version = env!("CARGO_PKG_VERSION");
-    let text = format!("# mooseng {version} has started with these settings.\n{}", public_settings(table));
+    let text = format!("# mooseng {BUILD} has started with these settings.\n{}", public_settings(table));
     let own = [
         (format!("{name}.toml"), Origin::Known(Ok(text))),
         (format!("{name}.metrics"), Origin::Metrics(role)),
@@ -129,8 +129,7 @@ fn files_in(directory: &Path, suffix: &'static str) -> impl Iterator<Item = (Str
 
 fn system() -> String {
     let processors = std::thread::available_parallelism().map_or(0, usize::from);
-    let version = env!("CARGO_PKG_VERSION");
-    let mut text = format!("host: {}\nmooseng: {version}\nprocessors: {processors} ({ARCH})\n", host_name());
+    let mut text = format!("host: {}\nmooseng: {BUILD}\nprocessors: {processors} ({ARCH})\n", host_name());
     for path in ["/proc/version", "/etc/os-release", "/proc/uptime", "/proc/loadavg", "/proc/meminfo"] {
         text += &format!("\n# {path}\n{}", fs::read_to_string(path).unwrap_or_default());
     }
