@@ -15,6 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Runs the main task of a program without a disk on all processors, and exits. An error is one line, and exit code 1.
 /// It does not wait for other tasks, which may hang in a system call.
 pub fn run(main: impl AsyncFnOnce(RealEnv) -> Result<(), Box<dyn Error>>) -> ! {
+    stderr::explain_panics();
     raise_open_files_limit();
     let runtime = Runtime::new().unwrap_or_else(|error| {
         stderr::log_error(format_args!("cannot start the runtime: {error}"));

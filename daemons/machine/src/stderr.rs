@@ -15,6 +15,18 @@ pub fn log_error(line: impl Display) {
     write(LogLevel::Error, line);
 }
 
+/// From now on, the message of each panic ends with where to report it.
+pub fn explain_panics() {
+    const ISSUES: &str = concat!(env!("CARGO_PKG_REPOSITORY"), "/issues");
+    let print_panic = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        print_panic(panic);
+        log_error(format_args!(
+            "this is a bug; report it at {ISSUES}, with the archive of `mooseng debug report`"
+        ));
+    }));
+}
+
 fn write(level: LogLevel, line: impl Display) {
     let line = match LogFormat::current() {
         LogFormat::Text => format!("mooseng: {line}"),

@@ -5,5 +5,6 @@
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() {
+    mooseng_machine::stderr::explain_panics();
     mooseng_machine::exit(mooseng::cli::run(std::env::args_os()))
 }
