@@ -6,9 +6,10 @@
 use super::{
     AccessTime, AclKind, AttrChange, ExpectedEntry, FileExtent, InodeFlags, Name, Op, RenameMode, XattrName,
 };
-use crate::delegation::LocalBatch;
+use crate::delegation::{LocalAction, LocalBatch};
 use crate::history::View;
 use crate::id::{InodeId, Slot, VolumeId};
+use crate::level::Level;
 
 /// What an operation refers to, and what it may do.
 #[derive(Clone, Copy, Debug)]
@@ -30,6 +31,9 @@ pub struct Shape<'a> {
     pub is_regional: bool,
     /// The flags of the first inode that refuse it before its rule runs. Permission checks look at flags, too.
     pub forbidding_flags: InodeFlags,
+    /// The format level that it needs. The log and other regions get it as a protobuf message, and an older build would
+    /// skip an unknown field. So a new field raises the level while it is set, as a new operation does.
+    pub level: Level,
 }
 
 /// What an operation changes.
@@ -162,6 +166,16 @@ impl Op {
         self.shape().grows
     }
 
+    /// See [`Shape::level`]. A batch needs the levels of its changes.
+    pub fn level(&self) -> Level {
+        let Op::Batch(batch) = self else { return self.shape().level };
+        let levels = batch.changes.iter().map(|change| match &change.action {
+            LocalAction::Op { op, .. } => op.level(),
+            LocalAction::Append(_) => Level::OLDEST,
+        });
+        levels.fold(self.shape().level, Level::max)
+    }
+
     /// The subset of [`Op::inodes`] that may change. A copy only reads its source.
     pub fn changed_inodes(&self) -> [Option<InodeId>; 2] {
         let Shape { subject, inodes, .. } = self.shape();
@@ -238,6 +252,7 @@ impl<'a> Subject<'a> {
             may_be_local: false,
             is_regional: false,
             forbidding_flags: InodeFlags::NONE,
+            level: Level::OLDEST,
         }
     }
 

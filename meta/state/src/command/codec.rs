@@ -53,6 +53,7 @@ struct WireOp;
 
 impl WireOp {
     fn write<S: Sink>(op: &Op, sink: &mut S) {
+        sink.needs(op.level());
         sink.long_with(|| proto::Op::from(op).encode_to_vec());
     }
 

@@ -103,6 +103,10 @@ impl Volume<'_> {
         if op.shape().is_regional || self.is_on_removed_file(op) || is_regional_lock {
             return self.execute_regionally(ctx, op);
         }
+        // Another region may still run an older build.
+        if op.level() > member.settings.level {
+            return Ok(Err(Refusal::Unsupported));
+        }
         match availability {
             Availability::Writes if self.view().has_missed_write(ctx.session, op) => {
                 Ok(Err(Refusal::Conflict))
