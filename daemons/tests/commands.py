@@ -197,6 +197,7 @@ class Commands:
     quota_set = Command("quota set")
     quota_show = Command("quota show")
     rebalance_show = Command("disk rebalance show")
+    region_init = Command("region init")
     region_promote = Command("region promote")
     region_rm = Command("region rm")
     region_set = Command("region set")

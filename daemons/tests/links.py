@@ -6,14 +6,12 @@ with `tc tbf`, and prints what it has measured. The exit status is the number of
 link, by default 100, and TCP the congestion control. Needs root and iproute2; with MBIT=1000, also 8 GiB of memory.
 """
 import filecmp
-import http.server
 import json
 import os
 import re
 import signal
 import sys
 import time
-import urllib.parse
 from pathlib import Path
 
 sys.dont_write_bytecode = True
@@ -193,46 +191,6 @@ def judge(link, direction, load, goodput_min=GOODPUT_MIN):
     wire = link.wire_bytes(direction)
     seen += f"; {wire / MIB:.1f} MiB on the wire for {useful / MIB:.1f} useful"
     check(finished and goodput >= goodput_min and wire <= WIRE_MAX * useful, seen)
-
-
-class Store(http.server.BaseHTTPRequestHandler):
-    """As much of S3 as a bucket needs. It checks no signature."""
-
-    protocol_version, objects = "HTTP/1.1", {}
-
-    def answer(self):
-        url, body = urllib.parse.urlparse(self.path), self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        key, query = url.path.removeprefix("/bucket/"), dict(urllib.parse.parse_qsl(url.query))
-        status, reply, headers = 200, b"", {"ETag": '"1"', "Last-Modified": self.date_time_string()}
-        if "list-type" in query:
-            after = query.get("start-after", "")
-            keys = sorted(key for key in list(self.objects) if key.startswith(query["prefix"]) and key > after)
-            row = "<Contents><Key>{}</Key><Size>{}</Size><LastModified>2025-01-01T00:00:00Z</LastModified></Contents>"
-            rows = "".join(row.format(key, len(self.objects[key][0])) for key in keys)
-            reply = f"<ListBucketResult>{rows}</ListBucketResult>".encode()
-        elif self.command == "POST":
-            keys = re.findall("<Key>(.*?)</Key>", body.decode())
-            for key in keys:
-                self.objects.pop(key, None)
-            rows = "".join(f"<Deleted><Key>{key}</Key></Deleted>" for key in keys)
-            reply = f"<DeleteResult>{rows}</DeleteResult>".encode()
-        elif self.command == "PUT":
-            status = 412 if key in self.objects and "If-None-Match" in self.headers else 200
-            self.objects.setdefault(key, (body, self.headers.get("x-amz-meta-mooseng", "")))
-        elif key not in self.objects:
-            status = 404
-        else:
-            reply, headers["x-amz-meta-mooseng"] = self.objects[key]
-            if found := re.match(r"bytes=(\d+)-(\d+)", self.headers.get("Range", "")):
-                first, last = int(found[1]), min(int(found[2]), len(reply) - 1)
-                status, headers["Content-Range"], reply = 206, f"bytes {first}-{last}/{len(reply)}", reply[first : last + 1]
-        self.send_response(status)
-        for name, value in (headers | {"Content-Length": len(reply)}).items():
-            self.send_header(name, value)
-        self.end_headers()
-        self.wfile.write(reply * (self.command != "HEAD"))
-
-    do_GET = do_HEAD = do_PUT = do_POST = answer
 
 
 def download_for_ever(source, host):
@@ -492,7 +450,7 @@ def bucket_readers(cluster):
     cluster.start(size=2)
     store = LinkedHost(cluster, "store")
     client = LinkedHost(cluster, "client")
-    store.launch(sys.executable, __file__, "--store")
+    store.launch(sys.executable, Path(__file__).with_name("object_store.py"))
     assert wait_for(lambda: run(*store.prefix, "ss", "-Hltn"), 20), "the store does not listen"
     cluster.use_bucket(f"http://{store.address}:9000")
     fill(cluster, 12, 4)
@@ -535,8 +493,5 @@ CASES = [
 ]
 
 if __name__ == "__main__":
-    if sys.argv[1] == "--store":
-        http.server.ThreadingHTTPServer.request_queue_size = 1024
-        http.server.ThreadingHTTPServer(("", 9000), Store).serve_forever()
     # One at a time, because a case at 1 Gbit/s needs the processors.
     run_cases({case.__name__: case for case in CASES}, LinkedCluster, seconds_max=600, at_once=1)
