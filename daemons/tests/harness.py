@@ -13,6 +13,7 @@ import threading
 import time
 import traceback
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from commands import Commands
 
@@ -34,12 +35,22 @@ def token_in(printed):
     return re.search(r"mooseng(-region)?1\.\S+", printed)[0]
 
 
+def artifact(pattern):
+    """That file of the release in the directory MOOSENG_ARTIFACTS. None without a release."""
+    if not (directory := os.environ.get("MOOSENG_ARTIFACTS")):
+        return None
+    (path,) = Path(directory).glob(pattern)
+    return path
+
+
 def make_newer_build(binary, copy):
-    """Writes a copy of the binary that also supports the format level for tests: see `own_levels` in its source."""
+    """Writes a copy of the binary with the next version, and the format level for tests: see `own_levels` in its source."""
     data, mark = binary.read_bytes(), b"mooseng test level: "
+    major, minor, _ = map(int, (version := Commands(binary).version().split()[1]).split("."))
+    data = data.replace(f"{version} (commit".encode(), f"{major}.{(minor + 1) % 10}.0 (commit".encode())
     copy.write_bytes(data.replace(mark + b"0", mark + b"1"))
     copy.chmod(0o755)
-    assert Commands(copy).version() != Commands(binary).version(), "the copy has no further level"
+    assert Commands(copy).version().split()[-1] != Commands(binary).version().split()[-1], "the copy has no further level"
     return copy
 
 

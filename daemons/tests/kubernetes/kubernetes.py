@@ -3,6 +3,7 @@
 It needs new network, mount, PID, UTS, IPC and cgroup namespaces, and ends with them. It has no DNS and no Services: the
 API server itself listens at the address of the Service `kubernetes`.
 """
+import gzip
 import hashlib
 import json
 import os
@@ -11,7 +12,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from harness import run, wait_until
+from harness import artifact, run, wait_until
 
 API_ADDRESS = "10.96.0.1"
 # The bridge between the nodes. Node N has the address 10.0.0.1N, and its pods are in 10.N.0.0/24.
@@ -100,16 +101,13 @@ def start(home, name, *command, **options):
         return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, **options)
 
 
-def make_root(root, busybox, programs):
-    """The files of a container: busybox, and these programs with their libraries."""
+def make_root(root, busybox):
+    """The files of a container that has only busybox."""
     for directory in "bin", "tmp":
         (root / directory).mkdir(parents=True)
     shutil.copy(busybox, root / "bin")
     for applet in set(run(busybox, "--list").split()) - {"busybox"}:
         (root / "bin" / applet).symlink_to("busybox")
-    for program in programs:
-        run("install", "-s", program, root / "bin")
-        run("cp", "--parents", "--dereference", *re.findall(r"/\S+", run("ldd", program)), root)
     return root
 
 
@@ -140,7 +138,7 @@ def apply(kind, name, version="v1", **fields):
 
 
 class Machine:
-    """The namespaces of one case. `root` stands for the image, which only Docker can build."""
+    """The namespaces of one case."""
 
     def __init__(self, tools, binary, home):
         os.environ.update(HOME=str(home), PATH=f"{tools}/bin:{tools}/debian/usr/bin:{os.environ['PATH']}")
@@ -150,16 +148,17 @@ class Machine:
         self.binary = binary
         self.driver = binary.with_name("mooseng-csi")
         self.busybox = next((tools / "debian").glob("**/bin/busybox"))
-        self.root = make_root(home / "mooseng", self.busybox, [binary, self.driver, "/bin/sh", shutil.which("setpriv")])
 
 
 class Kubernetes:
     def __init__(self, machine):
         self.tools = machine.tools
         self.home = machine.home
-        plain = make_root(self.home / "busybox", machine.busybox, [])
-        version = run(machine.binary, "--version").split()[1]
-        images = [make_image(plain, "busybox:test"), make_image(machine.root, f"mooseng:{version}")]
+        plain = make_image(make_root(self.home / "busybox", machine.busybox), "busybox:test")
+        # This version of `ctr` reads no compressed file.
+        released = self.home / "mooseng.tar"
+        released.write_bytes(gzip.decompress(artifact("*-image.tar.gz").read_bytes()))
+        images = [plain, released]
         shell(f"ip address add {HUB_ADDRESS}/24 dev hub; ip address add {API_ADDRESS} dev lo")
         self.start_control_plane()
         self.nodes = {f"node{number}": self.start_node(number, images) for number in (1, 2)}

@@ -5,8 +5,8 @@ import re
 import signal
 import subprocess
 
-from compose import PACKAGE, Compose
-from harness import run, wait_until
+from compose import Compose
+from harness import artifact, run, wait_until
 from kubernetes import Kubernetes, apply, get, kubectl
 
 # Each line is acknowledged on the pod's output only after its fsync. The descriptor stays open, and any error ends the pod.
@@ -15,7 +15,7 @@ WRITER = """set -e; exec 3>>/data/log; i=0
 
 
 def helm(**values):
-    run("helm", "upgrade", "--install", "mooseng", PACKAGE / "chart", "--reuse-values", "-f", "-", input=json.dumps(values))
+    run("helm", "upgrade", "--install", "mooseng", artifact("*.tgz"), "--reuse-values", "-f", "-", input=json.dumps(values))
 
 
 def install(machine):

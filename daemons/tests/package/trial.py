@@ -9,7 +9,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from harness import make_newer_build, run, wait_until
+from harness import artifact, make_newer_build, run, wait_until
 from network import Network
 
 TOP = Path(__file__).resolve().parents[3]
@@ -59,6 +59,11 @@ def build_package(binary, directory):
     return run(TOP / "daemons/package/build", binary, directory).strip()
 
 
+def package_of(binary, directory):
+    """The Debian package of the release in MOOSENG_ARTIFACTS, or else a new one."""
+    return artifact("*.deb") or build_package(binary, Path(directory, "package"))
+
+
 def isolate(usage):
     """Checks the arguments, and restarts the script in namespaces of its own. Returns the binary."""
     if len(sys.argv) != 2:
@@ -76,7 +81,7 @@ def site(binary):
             Path(name, other).symlink_to(Path(binary).resolve().with_name(other))
         package = build_package(make_newer_build(Path(binary).resolve(), Path(name, "newer")), Path(name, "new"))
         try:
-            yield network, package, build_package(binary, Path(name, "old"))
+            yield network, package, package_of(binary, name)
         except BaseException:
             for host in network.hosts.values():
                 print(f"== the end of {host.name}'s log", *host.log().splitlines()[-25:], sep="\n")
