@@ -32,7 +32,7 @@ step() {
     done
     {
         flock 9
-        [ -s "$LOGS/$name.result" ] || execute "$name" 9>&-
+        [ -s "$LOGS/$name.result" ] || reuse_result "$name" || execute "$name" 9>&-
     } 9>>"$LOGS/$name.result"
     has_passed "$name"
 }
@@ -55,18 +55,34 @@ execute() {
     keep_result "$name"
 }
 
-# Keeps a pass at a clean commit. A prerequisite always runs again, because other steps need its files.
-keep_result() {
-    [[ -n ${KEEPS_RESULTS:-} && $MOOSENG_CI_COMMIT != *' '* && " ${prerequisites[*]} " != *" $1 "* ]] || return 0
-    local kept=$CACHE/passed/$TIER/$MOOSENG_CI_COMMIT/$1.result
-    if has_passed "$1"; then install -D -m 644 "$LOGS/$1.result" "$kept"; else rm -f "$kept"; fi
+# key_of NAME: the hashes of what a step tests: the product's sources, and the released programs if it runs them.
+key_of() {
+    local binaries=-
+    [[ " $1 ${prerequisites[$1]} " != *' release '* ]] || binaries=$(grep -soP '^programs: \K.*' "$LOGS/release.log")
+    echo "${MOOSENG_SOURCES##* } ${binaries:--}"
 }
 
-reuse_results() {
-    local kept
-    for kept in "$CACHE/passed/$TIER/$MOOSENG_CI_COMMIT"/*.result; do
-        if [ -f "$kept" ]; then sed 's/$/; in an earlier run/' "$kept" >"$LOGS/${kept##*/}"; fi
-    done
+# Replaces a step's line in the checkout's record, if the tier has one. Only a committed state counts.
+keep_result() {
+    [[ -n ${RECORD:-} && $MOOSENG_CI_COMMIT != *' '* ]] || return 0
+    local record=$MOOSENG_CI_CHECKOUT/$RECORD verdict seconds others
+    read -r verdict _ _ _ _ _ seconds _ <"$LOGS/$1.result"
+    {
+        flock 9
+        others=$(grep -v "^$1 " "$record")
+        {
+            grep '^#' <<<"$others"
+            printf '%s\n' "$others" "$1 $verdict $(key_of "$1") $MOOSENG_CI_COMMIT $(date -u +%F) $seconds ${MOOSENG_FIRST_SEED:--}" |
+                grep -v '^#' | LC_ALL=C sort | xargs printf '%-24s %-6s %-16s %-16s %s %s %6s %s\n'
+        } >"$record"
+    } 9<"$LOGS"
+}
+
+# In a run of all steps, takes a pass from the record. A prerequisite always runs, because other steps need its files.
+reuse_result() {
+    [[ -n ${RECORD:-} && -n ${IS_WHOLE_RUN:-} && " ${prerequisites[*]} " != *" $1 "* ]] || return 1
+    tr -s ' ' <"$MOOSENG_CI_CHECKOUT/$RECORD" | grep -q "^$1 ok $(key_of "$1") " || return 1
+    printf 'ok      %-22s from %4d s, passed in an earlier run\n' "$1" $SECONDS | tee "$LOGS/$1.result"
 }
 
 # The first process of a step's namespaces. It reaps orphans, and all other processes end with it.
@@ -163,8 +179,9 @@ lock_cache() {
 enter_copy() {
     install_base_packages
     MOOSENG_CI_COMMIT=$(git rev-parse --short HEAD)
-    [ -z "$(git status --porcelain)" ] || MOOSENG_CI_COMMIT+=' with uncommitted changes'
-    export MOOSENG_CI_COMMIT
+    [ -z "$(git status --porcelain -- ${RECORD:+":!$RECORD"})" ] || MOOSENG_CI_COMMIT+=' with uncommitted changes'
+    [ -z "${RECORD:-}" ] || MOOSENG_SOURCES=$(daemons/package/sources)
+    export MOOSENG_CI_COMMIT MOOSENG_SOURCES MOOSENG_CI_CHECKOUT=$PWD
     rm -rf --one-file-system "$LOGS" "$CACHE/tmp"
     mkdir -p "$LOGS"
     .ci/cache update "$CACHE" "$PWD"
@@ -176,7 +193,7 @@ run_steps() {
     REPEAT="${MOOSENG_FIRST_SEED:+MOOSENG_FIRST_SEED=$MOOSENG_FIRST_SEED }.ci/$TIER${*:+ $*}"
     echo "== $REPEAT, at commit $MOOSENG_CI_COMMIT"
     if [ $# = 0 ]; then
-        reuse_results
+        IS_WHOLE_RUN=yes
         schedule || true
         set -- "${!minutes_max[@]}"
     else
