@@ -14,7 +14,8 @@ impl Level {
     pub const NEWEST: Self = Self(1);
     /// Stands for the next level in tests of upgrades. It adds a setting, and a mark in an inode, a host, a command and a
     /// volume's change. None has an effect. A server accepts the level only if a test has widened its [`LevelRange`].
-    pub const TEST: Self = Self(Self::NEWEST.0 + 1);
+    /// No release will have its number, so this build never takes the data of a later one for it.
+    pub const TEST: Self = Self(Self::NUMBER_MAX);
 
     /// The highest number that formats can express.
     const NUMBER_MAX: u8 = 200;
@@ -26,8 +27,13 @@ impl Level {
 
     /// A level that this build knows.
     pub const fn numbered(number: u8) -> Self {
-        assert!(Self::OLDEST.0 <= number && number <= Self::TEST.0, "a level of this build");
+        assert!(Self(number).is_known(), "a level of this build");
         Self(number)
+    }
+
+    /// Does this build have the formats and the rules of the level?
+    pub const fn is_known(self) -> bool {
+        Self::OLDEST.0 <= self.0 && self.0 <= Self::NEWEST.0 || self.0 == Self::TEST.0
     }
 
     pub const fn get(self) -> u8 {

@@ -36,7 +36,7 @@ crate::fields!(enum Setting {
     5 => BackupsHeld,
     6 => WorkersLabel,
     7 => PointsKeep,
-    255 => Test since 2,
+    255 => Test since 200,
 });
 
 impl Setting {

@@ -142,10 +142,10 @@ mod tests {
     }
 
     fields!(struct OldHost { disks } where |host| host.disks > 0);
-    fields!(struct NewHost { disks } later { 1 => zone since 2 });
+    fields!(struct NewHost { disks } later { 1 => zone since 200 });
     fields!(enum Order {
-        1 => Add { hosts } later { 1 => is_urgent since 2 },
-        2 => Pause since 2,
+        1 => Add { hosts } later { 1 => is_urgent since 200 },
+        2 => Pause since 200,
     });
 
     #[test]

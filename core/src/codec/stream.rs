@@ -135,7 +135,7 @@ impl<'a> Reader<'a> {
 
     #[inline]
     pub fn permit(&self, level: Level) -> Result<(), &'static str> {
-        if level <= self.level || self.skips_unknown { Ok(()) } else { Err(NEWER) }
+        if level <= self.level && level.is_known() || self.skips_unknown { Ok(()) } else { Err(NEWER) }
     }
 
     /// Reads what [`Sink::later`] has written.

@@ -31,7 +31,7 @@ pub struct Change {
     pub is_marked: bool,
 }
 
-fields!(struct Change { id, stamp, epoch, seen, previous, effects, origin } later { 1 => is_marked since 2 });
+fields!(struct Change { id, stamp, epoch, seen, previous, effects, origin } later { 1 => is_marked since 200 });
 
 impl Change {
     pub fn knew(&self, other: ChangeId) -> bool {

@@ -59,7 +59,7 @@ fn level_of(format: u8) -> Option<Level> {
 }
 
 fn supported_level(format: u8) -> Option<Level> {
-    level_of(format).filter(|level| (Level::OLDEST..=Level::TEST).contains(level))
+    level_of(format).filter(|level| level.is_known())
 }
 
 const MAGIC: &[u8; 7] = b"mng-img";

@@ -364,8 +364,12 @@ impl Knobs {
         if self.name_hash_bits > 60 {
             return Err("knobs.name_hash_bits: must be at most 60 to fit in a cookie".to_owned());
         }
-        if self.upgrade.level > Level::TEST.get().into() {
-            return Err(format!("knobs.upgrade.level: must be at most {}", Level::TEST));
+        if self.upgrade.level != 0 && !Level::new(self.upgrade.level).is_some_and(Level::is_known) {
+            return Err(format!(
+                "knobs.upgrade.level: must be at most {}, or {}",
+                Level::NEWEST,
+                Level::TEST
+            ));
         }
         if self.links_max < 3 {
             return Err("knobs.links_max: must be at least 3 to allow one subdirectory".to_owned());

@@ -12,7 +12,7 @@ use mooseng_net::proto::upgrade::{
 };
 
 const OLD: Option<Levels> = Some(Levels { oldest: 1, newest: 1 });
-const NEW: Option<Levels> = Some(Levels { oldest: 1, newest: 2 });
+const NEW: Option<Levels> = Some(Levels { oldest: 1, newest: 200 });
 
 /// Voters 1 to 3, learner 4, and chunk servers 101 to 104 on the same hosts, in racks a, b, a and c. Server 1 leads.
 fn survey(next_levels: Option<Levels>) -> BuildSurvey {
@@ -87,7 +87,7 @@ fn the_level_rises_only_if_every_server_is_known_to_support_it() {
     report(&mut survey, 101).next_levels = OLD;
     *server(&mut survey, 102) =
         SurveyedServer { lost: true, report: None, ..server(&mut survey, 102).clone() };
-    let expected = "not all servers support format level 2: metadata server 4 on node4 runs 0.4.0, chunk server 101 on \
+    let expected = "not all servers support format level 200: metadata server 4 on node4 runs 0.4.0, chunk server 101 on \
                     node1 is about to return to an older build, chunk server 102 on node2 does not answer";
     assert_eq!(survey.level_to_reach(), Err(expected.to_owned()));
     survey.level = Level::TEST;
@@ -126,7 +126,7 @@ fn no_server_restarts_while_another_is_missing_or_behind() {
     let too_old = step(&BuildSurvey { level: Level::TEST, ..survey(OLD) });
     assert_eq!(
         too_old,
-        blocked("the build installed for metadata server 1 on node1 does not support format level 2")
+        blocked("the build installed for metadata server 1 on node1 does not support format level 200")
     );
 }
 

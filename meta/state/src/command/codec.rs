@@ -31,7 +31,7 @@ fields!(enum CommandKind {
     12 => AllotReplica { server, nonce },
     13 => RegisterServer { server, process, kind, address, rack },
     14 => ServerMode { server, change },
-    15 => SetSetting { setting, value } later { 1 => marks_hosts since 2 },
+    15 => SetSetting { setting, value } later { 1 => marks_hosts since 200 },
     16 => Rebalance(change),
     17 => ForgetSlices { slices },
     18 => MovePart { slice, index, source, target },
@@ -118,10 +118,12 @@ impl Command {
 
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let (&format, fields) = bytes.split_first().ok_or(DecodeError::Malformed("format"))?;
-        match format.saturating_sub(FORMAT_OFFSET) {
-            number if number < Level::OLDEST.get() => Err(DecodeError::Older(format)),
-            number if number > Level::TEST.get() => Err(DecodeError::Newer(format)),
-            number => Reader::up_to(Level::numbered(number), fields).whole().map_err(DecodeError::Malformed),
+        match Level::new(format.saturating_sub(FORMAT_OFFSET).into()) {
+            Some(level) if level.is_known() => {
+                Reader::up_to(level, fields).whole().map_err(DecodeError::Malformed)
+            }
+            _ if format < FORMAT_OFFSET + Level::OLDEST.get() => Err(DecodeError::Older(format)),
+            _ => Err(DecodeError::Newer(format)),
         }
     }
 }

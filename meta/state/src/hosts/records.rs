@@ -124,7 +124,7 @@ fields!(struct TokenRecord { grant, uses, expires, joiners }
     where |token| token.uses <= USES_MAX && token.joiners.len() <= USES_MAX as usize);
 fields!(enum Stage { 1 => Member, 2 => Leaving, 3 => Removed, });
 fields!(struct HostRecord { name, rack, address, metadata, disks, stage, successor, joiner }
-    later { 1 => is_marked since 2 }
+    later { 1 => is_marked since 200 }
     where |host| host.disks.len() <= DISKS_PER_HOST_MAX && host.disks.iter().all(|(_, disk)| disk.0 <= COUNT_MAX));
 fields!(
     struct RevokedPrincipal {}

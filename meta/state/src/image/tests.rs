@@ -428,7 +428,7 @@ const PINNED: [&str; 29] = [
 #[test]
 fn an_image_has_the_format_of_its_level() {
     let mut state = populated(60);
-    for (level, format) in [(Level::OLDEST, 17), (Level::TEST, 18), (Level::OLDEST, 18)] {
+    for (level, format) in [(Level::OLDEST, 17), (Level::TEST, 216), (Level::OLDEST, 216)] {
         let before = state.level();
         apply_next(&mut state, CommandKind::RaiseLevel { level });
         let chunks: Vec<Bytes> = image(&state).collect();
@@ -463,7 +463,7 @@ fn an_unsupported_format_is_detected_from_the_prefix() {
     let whole: Bytes = image(&State::new(StateConfig::default())).next().expect("a first chunk");
     assert_eq!(unsupported_format(&whole[..PREFIX_BYTES]), None);
     let mut newer = whole[..PREFIX_BYTES].to_vec();
-    let format = super::format_of(Level::TEST) + 1;
+    let format = super::format_of(Level::NEWEST) + 1;
     newer[PREFIX_BYTES - 1] = format;
     assert_eq!(unsupported_format(&newer), Some(format));
     assert_eq!(unsupported_format(&newer[..PREFIX_BYTES - 1]), None, "truncation counts as damage");

@@ -8,7 +8,7 @@ struct Grown {
     skipped: u64,
 }
 
-mooseng_core::fields!(struct Grown { count } later { 1 => skipped since 2 });
+mooseng_core::fields!(struct Grown { count } later { 1 => skipped since 200 });
 
 #[test]
 fn a_plain_answer_can_gain_a_field() {
