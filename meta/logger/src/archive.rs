@@ -32,6 +32,9 @@ pub enum ArchiveError {
     Disk(#[from] DiskError),
     #[error("{file}: {why}")]
     Damaged { file: String, why: String },
+    /// Unlike damage, this refuses the whole archive. Its earlier files would restore an old state.
+    #[error("{0}: a later version of MooseNG wrote it; use that version")]
+    Newer(String),
 }
 
 /// A place in the logs.

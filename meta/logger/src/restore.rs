@@ -11,6 +11,7 @@ use crate::archive::{self, ArchiveError, Backup};
 use crate::replay::ReplayError;
 use mooseng_core::env::{DiskError, Env};
 use mooseng_meta_server::Sources;
+use mooseng_meta_state::command::DecodeError;
 use playback::Playback;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -25,6 +26,19 @@ pub enum RestoreError {
     NoGeneration(u64),
     #[error("the archive lacks entries of restore point {0}; see `mooseng backup verify`")]
     Unreachable(u64),
+}
+
+impl RestoreError {
+    /// Damage is a defect, which an earlier backup may get around. Data of a later version stay an error.
+    fn into_defect(self) -> Result<String, Self> {
+        match self {
+            Self::Replay { file, error: ReplayError::Undecodable { error: DecodeError::Newer(_), .. } } => {
+                Err(ArchiveError::Newer(file).into())
+            }
+            Self::Archive(ArchiveError::Newer(_)) => Err(self),
+            _ => Ok(self.to_string()),
+        }
+    }
 }
 
 pub struct Restored {
@@ -44,6 +58,7 @@ pub(crate) async fn backups(env: &Env) -> Result<(Vec<Backup>, Vec<ArchiveError>
     for number in numbers {
         match Backup::open(env, number).await {
             Ok(backup) => backups.push(backup),
+            Err(error @ ArchiveError::Newer(_)) => return Err(error.into()),
             Err(error) => errors.push(error),
         }
     }
@@ -105,7 +120,7 @@ async fn replay_to_end(
         let is_successor =
             |number| backups.iter().any(|one| one.number == number && one.info.generation > generation);
         let defect = match playback.run(env, None).await {
-            Err(error) => error.to_string(),
+            Err(error) => error.into_defect()?,
             Ok(Some(gap)) if !is_successor(gap.backup) => {
                 let path = archive::FileKind::Backup.path(gap.backup);
                 format!("{path}: is missing or damaged, and follows a gap")

@@ -27,9 +27,12 @@ pub struct Backup {
 
 impl Backup {
     pub async fn open(env: &Env, number: u64) -> Result<Self, ArchiveError> {
-        let file = env.disk().open(&FileKind::Backup.path(number), OpenMode::Existing).await?;
-        let info = file::read_info(&file.read_at(0, HEADER_BYTES_MAX).await?[..]);
-        Ok(Self { number, info: info.map_err(|error| damaged(number, error))? })
+        let path = FileKind::Backup.path(number);
+        let header = env.disk().open(&path, OpenMode::Existing).await?.read_at(0, HEADER_BYTES_MAX).await?;
+        if file::is_newer(&header[..]) {
+            return Err(ArchiveError::Newer(path));
+        }
+        Ok(Self { number, info: file::read_info(&header[..]).map_err(|error| damaged(number, error))? })
     }
 
     pub fn time(&self) -> WallTime {

@@ -55,7 +55,7 @@ pub async fn list(env: &Env) -> Result<Listing, RestoreError> {
         let (playback, defects) = match replay_to_end(env, &backups, generation, only_root).await {
             Ok(replayed) => replayed,
             Err(error) => {
-                listing.defects.push(error.to_string());
+                listing.defects.push(error.into_defect()?);
                 continue;
             }
         };

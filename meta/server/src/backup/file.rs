@@ -9,6 +9,7 @@
 use super::BackupError;
 use bytes::Bytes;
 use mooseng_core::checksum::crc32c_of;
+use mooseng_core::level::Level;
 use mooseng_meta_raft::stream::frame;
 use mooseng_meta_state::image::Restorer;
 use mooseng_meta_state::{GROUPS_MAX, State};
@@ -56,6 +57,15 @@ pub fn read_info(source: impl Read) -> Result<ImageInfo, BackupError> {
     Decoder { source, hasher: blake3::Hasher::new() }.header()
 }
 
+/// Is the header intact, and of a later version or level than this build knows?
+pub fn is_newer(source: impl Read) -> bool {
+    let is_unknown = |info: ImageInfo| Level::new(info.level).is_some_and(|level| !level.is_known());
+    let header = Decoder { source, hasher: blake3::Hasher::new() }.version_and_message();
+    header.is_ok_and(|(version, message)| {
+        version > VERSION || ImageInfo::decode(&message[..]).is_ok_and(is_unknown)
+    })
+}
+
 /// Reads and verifies the whole file. Returns the state of each group, at least one.
 pub fn read(source: impl Read) -> Result<(ImageInfo, Vec<State>), BackupError> {
     let mut decoder = Decoder { source, hasher: blake3::Hasher::new() };
@@ -90,7 +100,7 @@ struct Decoder<R> {
 }
 
 impl<R: Read> Decoder<R> {
-    fn header(&mut self) -> Result<ImageInfo, BackupError> {
+    fn version_and_message(&mut self) -> Result<(u32, Vec<u8>), BackupError> {
         if self.bytes(MAGIC.len())? != MAGIC {
             return Err(BackupError(
                 "not a MooseNG backup; name a file that `mooseng backup create` wrote".into(),
@@ -100,6 +110,11 @@ impl<R: Read> Decoder<R> {
         if self.u32()? != crc32c_of(&[MAGIC, &version.to_le_bytes(), &frame(&message)]) {
             return Err(damaged("its header fails its checksum"));
         }
+        Ok((version, message))
+    }
+
+    fn header(&mut self) -> Result<ImageInfo, BackupError> {
+        let (version, message) = self.version_and_message()?;
         if version != VERSION {
             let why =
                 format!("the backup has format version {version}; use the version of MooseNG that wrote it");
