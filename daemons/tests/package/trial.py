@@ -54,6 +54,19 @@ def running_servers(host):
     return [server for server in servers if server["state"] == "running"]
 
 
+def upgrade(hosts, package, servers):
+    """Installs the package, waits until so many servers run it, and finishes the upgrade on the first host."""
+    def all_run():
+        return [server["levels"]["newest"] for server in running_servers(hosts[0])] == [level] * servers
+
+    for host in hosts:
+        host.shell(f"dpkg --no-triggers --install {package} >/dev/null")
+    level = newest_level(hosts[0])
+    wait_until("all servers have restarted", all_run)
+    hosts[0].shell("mooseng cluster upgrade finish --yes")
+    assert json.loads(hosts[0].call("mooseng cluster upgrade show --json").stdout)["level"] == level
+
+
 def build_package(binary, directory):
     directory.mkdir()
     return run(TOP / "daemons/package/build", binary, directory).strip()
