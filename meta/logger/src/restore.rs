@@ -45,6 +45,8 @@ pub struct Restored {
     pub sources: Sources,
     /// Why the copies are older than the end of the archive.
     pub defects: Vec<String>,
+    /// The last log ends amid a record. Only the operator can know whether a crash explains that.
+    pub torn_end: Option<String>,
 }
 
 /// The backups whose headers can be read, oldest first, and the errors of the others.
@@ -74,7 +76,7 @@ pub async fn at(env: &Env, listed: &ListedPoint) -> Result<Restored, RestoreErro
     let mut failure = None;
     for backup in backups.iter().rev().filter(|backup| listed.follows(backup)) {
         match replay_to(env, backup, listed).await {
-            Ok(sources) => return Ok(Restored { sources, defects: Vec::new() }),
+            Ok(sources) => return Ok(Restored { sources, defects: Vec::new(), torn_end: None }),
             Err(error) => failure = failure.or(Some(error)),
         }
     }
@@ -97,7 +99,7 @@ pub async fn latest(env: &Env, generation: Option<u64>) -> Result<Restored, Rest
     let (backups, _) = backups(env).await?;
     let generation = generation.or(backups.last().map(|backup| backup.info.generation)).unwrap_or(0);
     let (playback, defects) = replay_to_end(env, &backups, generation, Playback::ALL_GROUPS).await?;
-    Ok(Restored { sources: playback.into_sources(None), defects })
+    Ok(Restored { torn_end: playback.torn_end(), sources: playback.into_sources(None), defects })
 }
 
 /// Starts at the newest backup from which the end can be reached. Otherwise it stops early, and says why.

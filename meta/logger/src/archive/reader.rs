@@ -22,6 +22,7 @@ pub struct Reader {
     /// The records before `mark` that were not returned yet, and their file.
     records: VecDeque<Record>,
     path: String,
+    torn_end: Option<ArchiveError>,
 }
 
 impl Reader {
@@ -34,12 +35,18 @@ impl Reader {
             mark: Mark { log: backup.number, offset: 0 },
             records: VecDeque::new(),
             path: FileKind::Backup.path(backup.number),
+            torn_end: None,
         }
     }
 
     /// The file of the last record.
     pub fn path(&self) -> &str {
         &self.path
+    }
+
+    /// The bytes that the reader has left out at the end of the open log. A crash leaves such bytes, but so does damage.
+    pub fn torn_end(&self) -> Option<&ArchiveError> {
+        self.torn_end.as_ref()
     }
 
     /// The next record before `end`, or without one before the end of the files. Damage is an error only after all
@@ -88,8 +95,12 @@ impl Reader {
         let limit = end.filter(|end| end.log == log).map(|end| end.offset);
         let decoded = frame::decode(self.mark, &file.read(self.mark.offset, limit).await?);
         if decoded.records.is_empty() {
-            let is_end = may_end_here && file.may_end_with(decoded.tail);
-            return if is_end { Ok(false) } else { Err(file.defect(self.mark.offset, decoded.tail)) };
+            let defect = file.defect(self.mark.offset, decoded.tail);
+            if !may_end_here || !file.may_end_with(decoded.tail) {
+                return Err(defect);
+            }
+            self.torn_end = (decoded.tail == Tail::Torn).then_some(defect);
+            return Ok(false);
         }
         self.mark = match is_ended(&decoded) {
             true => Mark { log: log + 1, offset: 0 },

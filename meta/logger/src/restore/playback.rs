@@ -70,6 +70,10 @@ impl Playback {
         self.groups.get(&GroupId::ROOT).map(|(replay, _)| replay.state())
     }
 
+    pub(crate) fn torn_end(&self) -> Option<String> {
+        self.reader.torn_end().map(ToString::to_string)
+    }
+
     /// Goes on until all groups have reached the `goal`, or the logs end. Returns the gap at which they end, if any.
     pub(crate) async fn run(
         &mut self,

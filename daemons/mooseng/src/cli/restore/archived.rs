@@ -69,7 +69,8 @@ pub(super) fn add_sources(
             sources.add(&path.display().to_string(), &info, states)?;
             continue;
         }
-        let restored = archive::read(path, async |env| restore::latest(env, generation).await)?;
+        let mut restored = archive::read(path, async |env| restore::latest(env, generation).await)?;
+        restored.defects.extend(restored.torn_end.take());
         if let Some(defect) = restored.defects.first().filter(|_| !matches.get_flag("allow-damage")) {
             return Err(CliError::Other(escaped(&format!(
                 "{}: {defect}; use another metalogger's archive, restore a point with --at, or pass --allow-damage",
