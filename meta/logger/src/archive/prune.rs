@@ -7,11 +7,14 @@ use mooseng_core::env::{Env, OpenMode, remove_if_exists};
 use mooseng_core::time::WallTime;
 use std::time::Duration;
 
-/// The backups whose headers can be read, the oldest first.
+/// The backups whose headers can be read, the oldest first. One of a later version is an error.
 pub(crate) async fn backups(env: &Env) -> Result<Vec<Backup>, ArchiveError> {
     let mut backups = Vec::new();
     for number in Listing::read(env).await?.backups {
-        backups.extend(Backup::open(env, number).await.ok());
+        match Backup::open(env, number).await {
+            Err(error @ ArchiveError::Newer(_)) => return Err(error),
+            opened => backups.extend(opened.ok()),
+        }
     }
     Ok(backups)
 }
