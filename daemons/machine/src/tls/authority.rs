@@ -116,10 +116,8 @@ impl Authority for X509 {
             .ok_or_else(|| IdentityError::new("not a valid signing request for a P-256 key"))?;
         let (domain, _) = certificate::name_and_serial(&authority.certificate.0)?;
         let key = KeyPair::try_from(&authority.key.0[..]).map_err(IdentityError::new)?;
-        let public = key.public_key_raw();
-        if !authority.certificate.0.windows(public.len()).any(|window| window == public) {
-            return Err(IdentityError::new("the key does not belong to the CA"));
-        }
+        certificate::verify(&authority.certificate.0, key.public_key_raw())
+            .ok_or_else(|| IdentityError::new("the CA's certificate is damaged, or has another key"))?;
         let principal = &claims.principal;
         let mut params = params(principal.name(), &format!("{domain}/{principal}"), claims.validity)?;
         // Standard gRPC and HTTPS clients can check only a host name.

@@ -44,14 +44,19 @@ pub(super) fn fingerprint(der: &[u8]) -> Fingerprint {
 
 /// Returns the P-256 key of a signing request, if the request is signed with it.
 pub(super) fn requested_key(der: &[u8]) -> Option<&[u8]> {
-    let request = child(der, 0)?.contents;
-    let info = child(request, 0)?;
-    // Both are bit strings without unused bits.
-    let key = child(child(info.contents, 2)?.contents, 1)?.contents.strip_prefix(&[0])?;
-    let signature = child(request, 2)?.contents.strip_prefix(&[0])?;
+    let info = child(child(der, 0)?.contents, 0)?.contents;
+    // Keys and signatures are bit strings without unused bits.
+    let key = child(child(info, 2)?.contents, 1)?.contents.strip_prefix(&[0])?;
+    verify(der, key)?;
     let is_uncompressed_point = key.len() == 65 && key[0] == 4;
-    UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, key).verify(info.whole, signature).ok()?;
     is_uncompressed_point.then_some(key)
+}
+
+/// Checks that this P-256 key has signed a certificate or a signing request.
+pub(super) fn verify(der: &[u8], key: &[u8]) -> Option<()> {
+    let parts = child(der, 0)?.contents;
+    let signature = child(parts, 2)?.contents.strip_prefix(&[0])?;
+    UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, key).verify(child(parts, 0)?.whole, signature).ok()
 }
 
 fn validity(der: &[u8]) -> Option<Validity> {

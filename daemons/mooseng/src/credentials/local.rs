@@ -79,7 +79,7 @@ impl LocalAuthority {
             let credential = X509.issue(&self.authority, &claims).map_err(|error| {
                 CredentialError::new(
                     &self.directory.join(AUTHORITY_FILE),
-                    format!("{error}; delete it to create a new CA"),
+                    format!("{error}; restore it, or delete it to create a new CA"),
                 )
             })?;
             save(&path, &credential)?;
