@@ -23,9 +23,12 @@ No server runs until "mooseng cluster init" or "mooseng host join".
 %install
 cp -a %{staged}/. %{buildroot}
 mv %{buildroot}/usr/share/zsh/vendor-completions %{buildroot}/usr/share/zsh/site-functions
+# The unit of the metadata server sets the group and mode of /etc/mooseng. An upgrade would reset them if the package had it.
+rm -r %{buildroot}/etc
 
 # The scripts are those of the Debian package, so they get the arguments that dpkg would pass.
 %post
+mkdir -p /etc/mooseng
 if [ "$1" = 1 ]; then set -- configure; else set -- configure earlier; fi
 %include %{scripts}/postinst
 
@@ -34,7 +37,6 @@ if [ "$1" = 0 ]; then set -- remove; else set -- upgrade; fi
 %include %{scripts}/prerm
 
 %files
-%dir /etc/mooseng
 /usr/bin/*
 /usr/sbin/*
 /usr/lib/systemd/system/*
