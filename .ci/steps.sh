@@ -44,6 +44,11 @@ has_passed() {
 execute() {
     local name=$1 start=$SECONDS idle used verdict=ok TIMEFORMAT='%0U + %0S'
     idle=$(idle_seconds)
+    # New seeds would hide a rare failure.
+    if [[ $(recorded "$name") =~ ^FAILED\ .*\ ([0-9]+)$ ]]; then
+        local -x MOOSENG_FIRST_SEED=${BASH_REMATCH[1]}
+        echo "== $name has failed before, so it repeats MOOSENG_FIRST_SEED=$MOOSENG_FIRST_SEED"
+    fi
     echo "== $name starts; its output goes to $LOGS/$name.log"
     used=$({
         time unshare --ipc --pid --mount-proc --kill-child bash "$0" --isolated "$name" </dev/null &>"$LOGS/$name.log"
@@ -62,9 +67,26 @@ key_of() {
     echo "${MOOSENG_SOURCES##* } ${binaries:--}"
 }
 
-# Replaces a step's line in the checkout's record, if the tier has one. Only a committed state counts.
+# recorded NAME: the rest of that step's line in the checkout's record, if the tier has one.
+recorded() {
+    [ -z "${RECORD:-}" ] || tr -s ' ' <"${MOOSENG_CI_CHECKOUT:-.}/$RECORD" | sed -n "s/^$1 //p"
+}
+
+check_record() {
+    local name missing=()
+    for name in "${!minutes_max[@]}"; do
+        [[ $(recorded "$name") = ok* ]] || missing+=("$name")
+    done
+    [ ${#missing[@]} = 0 ] || refuse "these steps have not passed: ${missing[*]}"
+}
+
+# Replaces a step's line in the record. A pass counts only for the commit as it is.
 keep_result() {
-    [[ -n ${RECORD:-} && $MOOSENG_CI_COMMIT != *' '* ]] || return 0
+    [ -n "${RECORD:-}" ] || return 0
+    if [[ $MOOSENG_CI_COMMIT = *' '* ]] && has_passed "$1"; then
+        echo "== $1 is not recorded, because it ran at $MOOSENG_CI_COMMIT"
+        return
+    fi
     local record=$MOOSENG_CI_CHECKOUT/$RECORD verdict seconds others
     read -r verdict _ _ _ _ _ seconds _ <"$LOGS/$1.result"
     {
@@ -72,7 +94,7 @@ keep_result() {
         others=$(grep -v "^$1 " "$record")
         {
             grep '^#' <<<"$others"
-            printf '%s\n' "$others" "$1 $verdict $(key_of "$1") $MOOSENG_CI_COMMIT $(date -u +%F) $seconds ${MOOSENG_FIRST_SEED:--}" |
+            printf '%s\n' "$others" "$1 $verdict $(key_of "$1") ${MOOSENG_CI_COMMIT%% *} $(date -u +%F) $seconds ${MOOSENG_FIRST_SEED:--}" |
                 grep -v '^#' | LC_ALL=C sort | xargs printf '%-24s %-6s %-16s %-16s %s %s %6s %s\n'
         } >"$record"
     } 9<"$LOGS"
@@ -81,7 +103,7 @@ keep_result() {
 # In a run of all steps, takes a pass from the record. A prerequisite always runs, because other steps need its files.
 reuse_result() {
     [[ -n ${RECORD:-} && -n ${IS_WHOLE_RUN:-} && " ${prerequisites[*]} " != *" $1 "* ]] || return 1
-    tr -s ' ' <"$MOOSENG_CI_CHECKOUT/$RECORD" | grep -q "^$1 ok $(key_of "$1") " || return 1
+    [[ $(recorded "$1") = "ok $(key_of "$1") "* ]] || return 1
     printf 'ok      %-22s from %4d s, passed in an earlier run\n' "$1" $SECONDS | tee "$LOGS/$1.result"
 }
 
@@ -177,9 +199,12 @@ lock_cache() {
 }
 
 enter_copy() {
+    local variable
     install_base_packages
     MOOSENG_CI_COMMIT=$(git rev-parse --short HEAD)
     [ -z "$(git status --porcelain -- ${RECORD:+":!$RECORD"})" ] || MOOSENG_CI_COMMIT+=' with uncommitted changes'
+    # Such a variable may shorten a test.
+    variable=$(grep -vxEm1 'MOOSENG_(CI_CACHE|FIRST_SEED|TESTS|ARTIFACTS)' <<<"$(compgen -e MOOSENG_)") && MOOSENG_CI_COMMIT+=" with $variable"
     [ -z "${RECORD:-}" ] || MOOSENG_SOURCES=$(daemons/package/sources)
     export MOOSENG_CI_COMMIT MOOSENG_SOURCES MOOSENG_CI_CHECKOUT=$PWD
     rm -rf --one-file-system "$LOGS" "$CACHE/tmp"
@@ -209,6 +234,7 @@ main() {
     --in-copy) run_steps "${@:2}" ;;
     --isolated) isolated "$2" ;;
     --call) "$2" ;;
+    --check) check_record ;;
     *) lock_cache "$@" ;;
     esac
 }

@@ -22,6 +22,8 @@ jobs:
           # The programs name the last commit that has changed them.
           fetch-depth: 0
           persist-credentials: false
+      - name: Check that all long tests have passed
+        run: .ci/long --check
       - name: Prepare the tools
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
