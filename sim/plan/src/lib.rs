@@ -178,14 +178,16 @@ impl Plan {
     }
 
     /// The number of client operations. A write counts once per slice: each is granted, stored and committed.
+    /// The move of a directory counts once per group: each may log an intent, and then its resolution.
     pub fn operations(&self) -> u64 {
-        let slices = |action: &Action| match action {
+        let further = |action: &Action| match action {
             Action::Put { length, .. } | Action::Append { length, .. } => {
                 u64::from(*length) / self.knobs.data.slice_bytes_max
             }
+            Action::Move { .. } => u64::from(self.topology.groups.saturating_sub(1)),
             _ => 0,
         };
-        self.clients.iter().flatten().map(|step| 1 + slices(&step.action)).sum()
+        self.clients.iter().flatten().map(|step| 1 + further(&step.action)).sum()
     }
 
     /// May the operator remove every initial voter? A late client would then know no server.
